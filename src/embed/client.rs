@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::batch::Batch;
 use super::error::Error;
-use super::replica::{Replica, Route};
+use super::replica::{Location, MemberHandle};
 use super::scan::Scan;
 use super::value::{Entry, Value, encode};
 use crate::protocol::id::NodeId;
@@ -36,7 +36,7 @@ const TTL_MS_LIMIT: i64 = 1 << 62;
 /// Every method returns an [`Error`] that says whether a write may have happened. A write whose future
 /// is dropped may still happen. Clones are cheap.
 #[derive(Clone, Debug)]
-pub struct Client(pub(super) Arc<Replica>);
+pub struct Client(pub(super) Arc<MemberHandle>);
 
 /// The acknowledgement of a `set`.
 #[derive(Clone, Copy, Debug)]
@@ -56,14 +56,15 @@ impl Client {
     /// to 16 MiB, and in eventual mode that member answers even while it loads.
     pub fn at(cluster: &Cluster, member: NodeId) -> Result<Self, Error> {
         let nodes = cluster.nodes();
-        let (node, route) = match (nodes.iter().find(|node| node.id() == member), nodes.first()) {
-            (Some(node), _) => (node, Route::Local),
+        let (node, location) = match (nodes.iter().find(|node| node.id() == member), nodes.first())
+        {
+            (Some(node), _) => (node, Location::InProcess),
             (None, Some(node)) if !cluster.is_local() => {
-                (node, Route::Remote(cluster.clone(), member))
+                (node, Location::Remote(cluster.clone(), member))
             }
             _ => return Err(Error::of_peer(PeerError::Unknown(member.to_string()))),
         };
-        Ok(Self(Arc::new(Replica::new(node.clone(), route))))
+        Ok(Self(Arc::new(MemberHandle::new(node.clone(), location))))
     }
 
     /// Returns the string at `key`.

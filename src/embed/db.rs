@@ -16,7 +16,7 @@ use super::builder::Builder;
 use super::client::Client;
 use super::error::Error;
 use super::inviter::Inviter;
-use super::replica::{Lifetime, POLL_INTERVAL, Replica, Route};
+use super::replica::{Location, MemberHandle, POLL_INTERVAL, ShutdownSignal};
 use super::watch::{Mirror, Watch};
 use crate::api::http::HttpListener;
 use crate::api::resp::listener::RespListener;
@@ -39,7 +39,7 @@ const AGREEMENT_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Db {
     client: Client,
-    lifetime: Lifetime,
+    shutdown: ShutdownSignal,
     inviter: Arc<Inviter>,
     redis: Option<SocketAddr>,
     http: Option<SocketAddr>,
@@ -110,14 +110,14 @@ impl Db {
     /// # }
     /// ```
     pub fn mirror(&self, prefix: impl AsRef<[u8]>) -> Mirror {
-        Mirror::start(&self.client.0, &self.lifetime, prefix.as_ref())
+        Mirror::start(&self.client.0, &self.shutdown, prefix.as_ref())
     }
 
     /// Streams the names of the keys that change from now on and begin with `prefix`, in all shards.
     ///
     /// [`mirror`](Self::mirror) also has values, and reports a lost quorum or shard.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Watch {
-        Watch::start(self.node(), &self.lifetime, prefix.as_ref())
+        Watch::start(self.node(), &self.shutdown, prefix.as_ref())
     }
 
     /// Lists the writes that have recently lost to a concurrent write, with their values, from all members.
@@ -136,7 +136,10 @@ impl Db {
     pub async fn conflicts(&self) -> Result<Conflicts, Error> {
         self.client.0.check_running()?;
         let cluster = Cluster::of(self.node().clone());
-        self.lifetime.run(cluster.conflicts(&RecordsQuery::ALL)).await.ok_or(Error::Closed)
+        self.shutdown
+            .run_until_stopped(cluster.conflicts(&RecordsQuery::ALL))
+            .await
+            .ok_or(Error::Closed)
     }
 
     /// Returns a code with which up to `machines` machines can join, by [`Builder::join`] or `quorumor node --join`.
@@ -166,7 +169,7 @@ impl Db {
     pub async fn switch_mode(&self, mode: Mode) -> Result<(), Error> {
         self.client.0.check_running()?;
         let options = SwitchOptions::default();
-        let report = self.lifetime.run(self.node().switch_mode(mode, &options)).await;
+        let report = self.shutdown.run_until_stopped(self.node().switch_mode(mode, &options)).await;
         let report = report
             .ok_or_else(|| Error::OutcomeUnknown("the node closed during the switch".to_owned()))?
             .map_err(|error| Error::Invalid(error.to_string()))?;
@@ -241,7 +244,7 @@ impl Db {
     /// An in-memory node first hands data that only it has to a linked peer, for at most 25 s. A node with a data
     /// directory keeps such data there. Later calls on any handle fail with [`Error::Closed`].
     pub async fn close(&self) {
-        self.lifetime.stop.close();
+        self.shutdown.stop.close();
         self.closed().await;
     }
 
@@ -249,7 +252,7 @@ impl Db {
     /// `quorumor leave`, or because another node has its identity.
     pub async fn closed(&self) -> Option<String> {
         // No message is ever sent: this returns when the channel closes.
-        let _ = self.lifetime.stopped.recv().await;
+        let _ = self.shutdown.stopped.recv().await;
         self.stop_reason.get().cloned()
     }
 
@@ -257,10 +260,13 @@ impl Db {
     pub(super) fn run(node: Node, listeners: Listeners, inviter: Inviter) -> Self {
         let (stop, stop_requested) = channel::bounded(1);
         let (done, stopped) = channel::bounded::<()>(1);
-        let lifetime = Lifetime { stop, stopped };
+        let shutdown = ShutdownSignal { stop, stopped };
         let db = Self {
-            client: Client(Arc::new(Replica::new(node.clone(), Route::Owned(lifetime.clone())))),
-            lifetime,
+            client: Client(Arc::new(MemberHandle::new(
+                node.clone(),
+                Location::Owned(shutdown.clone()),
+            ))),
+            shutdown,
             inviter: Arc::new(inviter),
             redis: listeners.redis.as_ref().map(RespListener::address),
             http: listeners.http.as_ref().map(HttpListener::address),
@@ -315,7 +321,11 @@ impl Db {
         wait: impl Future<Output = ()>,
     ) -> Result<Option<()>, Error> {
         self.client.0.check_running()?;
-        self.lifetime.run(timeout(time, Box::pin(wait))).await.map(Result::ok).ok_or(Error::Closed)
+        self.shutdown
+            .run_until_stopped(timeout(time, Box::pin(wait)))
+            .await
+            .map(Result::ok)
+            .ok_or(Error::Closed)
     }
 }
 

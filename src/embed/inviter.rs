@@ -6,7 +6,7 @@ use async_lock::{Mutex, MutexGuard};
 
 use super::error::Error;
 use super::joined::{CODE_LIFETIME_MAX, InvitationPayload};
-use super::replica::Replica;
+use super::replica::MemberHandle;
 use crate::net::invitation::{Code, GUESSES_MAX, Invitation, InvitationEnd};
 use crate::task::{self, JoinHandle};
 
@@ -27,7 +27,7 @@ impl Inviter {
     /// Replaces the open invitation by one for up to `machines` machines, and returns its code.
     pub(super) async fn invite(
         &self,
-        member: &Replica,
+        member: &MemberHandle,
         machines: usize,
         lifetime: Duration,
     ) -> Result<String, Error> {

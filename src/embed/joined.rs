@@ -168,10 +168,10 @@ pub(crate) fn toml_line(name: &str, value: String) -> String {
 
 /// Whether the directory's drive can hide a file from other accounts.
 pub(crate) fn hides_secret(data: &Path) -> io::Result<bool> {
-    let probe = data.join("joined.probe.new");
-    let exposed = system::create_secret(&probe).and_then(|file| system::exposed_mode(&file));
+    let test_file = data.join("joined.probe.new");
+    let exposed = system::create_secret(&test_file).and_then(|file| system::exposed_mode(&file));
     // If this fails, the next start removes the file.
-    let _ = fs::remove_file(&probe);
+    let _ = fs::remove_file(&test_file);
     Ok(exposed?.is_none())
 }
 

@@ -23,18 +23,18 @@ use crate::server::requests::writes::Writes;
 use crate::server::{Cluster, Node, PeerError};
 
 /// How long a request waits for a loading node before it fails with [`Error::Loading`].
-const HOLD_MAX: Duration = Duration::from_secs(5);
+const LOADING_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How often a wait checks its condition.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The member that a [`Client`](super::Client) talks to.
 #[derive(Debug)]
-pub(super) struct Replica {
+pub(super) struct MemberHandle {
     /// The member's own node. For a remote member, the node in this process that forwards to it.
     pub(super) node: Node,
-    route: Route,
-    /// Set once the node has caught up after its start. From then on, `is_catching_up` takes no lock.
+    location: Location,
+    /// Set once the node has caught up after its start. From then on, `is_behind_since_start` takes no lock.
     has_caught_up: AtomicBool,
     /// Whether the node had no keys when this handle was created. If such a node expects peers, reads wait for its
     /// first link even if it has keys by now, because those can only be its own writes.
@@ -45,27 +45,27 @@ pub(super) struct Replica {
 
 /// Where the member runs.
 #[derive(Debug)]
-pub(super) enum Route {
+pub(super) enum Location {
     /// In this process, as the node of a [`Db`](super::Db), which shuts it down.
-    Owned(Lifetime),
+    Owned(ShutdownSignal),
     /// In this process, as a member of a [`Cluster`].
-    Local,
+    InProcess,
     /// In another process, as a member of a `Cluster`.
     Remote(Cluster, NodeId),
 }
 
 /// Signals a node's shutdown through two channels, which are only ever closed and carry no messages.
 #[derive(Clone, Debug)]
-pub(super) struct Lifetime {
+pub(super) struct ShutdownSignal {
     /// Closing or dropping it stops the node.
     pub(super) stop: Sender<()>,
     /// Closes when the node has released everything.
     pub(super) stopped: Receiver<()>,
 }
 
-impl Lifetime {
+impl ShutdownSignal {
     /// Runs `work`. Returns `None` if the node stops first.
-    pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn run_until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         future::or(async { Some(work.await) }, async { self.stopped.recv().await.ok().and(None) })
             .await
     }
@@ -74,12 +74,12 @@ impl Lifetime {
 /// An answer, and the stamp and last dot of what was written.
 type Executed = (Answer, Option<(Stamp, Dot)>);
 
-impl Replica {
-    pub(super) fn new(node: Node, route: Route) -> Self {
+impl MemberHandle {
+    pub(super) fn new(node: Node, location: Location) -> Self {
         let began_empty = node.enter().shard().store().keys_live() == 0;
         Self {
             node,
-            route,
+            location,
             began_empty,
             has_caught_up: AtomicBool::new(false),
             writes: Mutex::default(),
@@ -88,8 +88,8 @@ impl Replica {
 
     /// Executes an operation in this process or at the remote member.
     pub(super) async fn execute(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
-        let result = match &self.route {
-            Route::Remote(cluster, peer) => match cluster.execute_at(*peer, operation).await {
+        let result = match &self.location {
+            Location::Remote(cluster, peer) => match cluster.execute_at(*peer, operation).await {
                 Ok(outcome) => Ok((outcome.answer, outcome.written)),
                 // `Invalid` can mean that the reply was too large, in which case the operation did run. That matters
                 // for the writes that need strong mode, such as a pop, because they can return a large value.
@@ -98,7 +98,7 @@ impl Replica {
                 }
                 Err(error) => Err(Error::of_peer(error)),
             },
-            Route::Owned(_) | Route::Local => self.execute_here(operation).await,
+            Location::Owned(_) | Location::InProcess => self.execute_here(operation).await,
         };
         // A read changes nothing, so the caller may retry it even if its outcome is unknown.
         match result {
@@ -110,23 +110,25 @@ impl Replica {
     }
 
     pub(super) fn check_running(&self) -> Result<(), Error> {
-        match &self.route {
+        match &self.location {
             _ if self.node.is_closed() => Err(Error::Closed),
-            Route::Owned(lifetime) if lifetime.stop.is_closed() => Err(Error::Closed),
-            Route::Local if self.node.net().is_offline() => Err(Error::of_peer(PeerError::Stopped)),
+            Location::Owned(shutdown) if shutdown.stop.is_closed() => Err(Error::Closed),
+            Location::InProcess if self.node.net().is_offline() => {
+                Err(Error::of_peer(PeerError::Stopped))
+            }
             _ => Ok(()),
         }
     }
 
     /// Executes an operation at the node in this process. If the node is loading, first waits up to `LOADING_WAIT_MAX`.
     async fn execute_here(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
-        let mut held_since = None;
+        let mut waiting_since = None;
         loop {
             self.check_running()?;
             if self.admits(operation) {
                 return self.execute_admitted(operation).await;
             }
-            if held_since.get_or_insert_with(Instant::now).elapsed() >= HOLD_MAX {
+            if waiting_since.get_or_insert_with(Instant::now).elapsed() >= LOADING_WAIT_MAX {
                 return Err(Error::Loading);
             }
             task::sleep(POLL_INTERVAL).await;
@@ -151,8 +153,8 @@ impl Replica {
             let written = outcome.last_write();
             outcome.checked().map(|answer| (answer, written)).map_err(Error::of_failure)
         };
-        let Route::Owned(lifetime) = &self.route else { return execution.await };
-        lifetime.run(execution).await.unwrap_or_else(|| {
+        let Location::Owned(shutdown) = &self.location else { return execution.await };
+        shutdown.run_until_stopped(execution).await.unwrap_or_else(|| {
             if operation.is_write() {
                 Err(Error::OutcomeUnknown("the node closed before it had the reply".into()))
             } else {
@@ -173,13 +175,13 @@ impl Replica {
             ServiceState::Wait(Wait::UnknownMode | Wait::CatchUp) => false,
             // A small lag can hide keys only if the home replica answers reads from its own copy, as in eventual mode
             // without shards.
-            _ => !self.node.home().is_local() || !self.is_catching_up(),
+            _ => !self.node.home().is_local() || !self.is_behind_since_start(),
         }
     }
 
     /// Whether the node still lacks data after its start. Unlike [`Wait::CatchUp`] this counts even a small lag,
     /// because a program reads within microseconds of starting its node.
-    fn is_catching_up(&self) -> bool {
+    fn is_behind_since_start(&self) -> bool {
         if self.has_caught_up.load(Ordering::Relaxed) {
             return false;
         }
@@ -216,9 +218,9 @@ mod tests {
             let operation = &Operation::Keys(keys);
             for is_request_first in [false, true] {
                 let result = race_with_resync(is_request_first, |node| {
-                    let replica = Replica::new(node.clone(), Route::Local);
-                    replica.has_caught_up.store(true, Ordering::Relaxed);
-                    move || task::block_on(replica.execute(operation)).unwrap().0
+                    let member = MemberHandle::new(node.clone(), Location::InProcess);
+                    member.has_caught_up.store(true, Ordering::Relaxed);
+                    move || task::block_on(member.execute(operation)).unwrap().0
                 });
                 if result != Answer::count(1) {
                     wrong.push(format!("{operation:?}, {is_request_first}: {result:?}"));

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use futures_lite::{Stream, StreamExt, future, stream};
 
 use super::items::Items;
-use super::replica::{Lifetime, POLL_INTERVAL, Replica};
+use super::replica::{MemberHandle, POLL_INTERVAL, ShutdownSignal};
 use super::value::{Entry, Value};
 use crate::protocol::change;
 use crate::server::rpc::watch::{self as inner, Detail, Query};
@@ -62,9 +62,9 @@ pub struct Watch(Items<Change>);
 pub struct Mirror(Items<Event>);
 
 impl Watch {
-    pub(super) fn start(node: &Node, lifetime: &Lifetime, prefix: &[u8]) -> Self {
+    pub(super) fn start(node: &Node, shutdown: &ShutdownSignal, prefix: &[u8]) -> Self {
         let events = watch::start(node.admin(), Query::new(prefix, Detail::Keys));
-        Self(until_closed(events.flat_map(stream::iter).filter_map(Change::of), lifetime))
+        Self(until_closed(events.flat_map(stream::iter).filter_map(Change::of), shutdown))
     }
 
     /// Waits for the next change. Returns `None` once the node has closed. Dropping the future loses
@@ -75,19 +75,23 @@ impl Watch {
 }
 
 impl Mirror {
-    pub(super) fn start(replica: &Arc<Replica>, lifetime: &Lifetime, prefix: &[u8]) -> Self {
-        let events = watch::start(replica.node.admin(), Query::new(prefix, Detail::Mirror));
+    pub(super) fn start(
+        member: &Arc<MemberHandle>,
+        shutdown: &ShutdownSignal,
+        prefix: &[u8],
+    ) -> Self {
+        let events = watch::start(member.node.admin(), Query::new(prefix, Detail::Mirror));
         // Keep only a weak reference to the handle, because a strong one would keep the node running.
-        let replica = Arc::downgrade(replica);
+        let member = Arc::downgrade(member);
         // To delay all events until the node has loaded its data, put an empty batch first that arrives only then.
         let loaded = async move {
-            while replica.upgrade().is_some_and(|it| !it.is_loaded()) {
+            while member.upgrade().is_some_and(|it| !it.is_loaded()) {
                 task::sleep(POLL_INTERVAL).await;
             }
             Vec::new()
         };
         let events = stream::once_future(loaded).chain(events);
-        Self(until_closed(events.flat_map(stream::iter).filter_map(Event::of), lifetime))
+        Self(until_closed(events.flat_map(stream::iter).filter_map(Event::of), shutdown))
     }
 
     /// Waits for the next event. Returns `None` once the node has closed. Dropping the future loses no event.
@@ -147,10 +151,10 @@ impl Event {
 /// Ends a stream once the node has closed and no item is ready.
 fn until_closed<T: Send + 'static>(
     items: impl Stream<Item = T> + Send + 'static,
-    lifetime: &Lifetime,
+    shutdown: &ShutdownSignal,
 ) -> Items<T> {
     Items::new(stream::unfold(
-        (items.boxed(), lifetime.stopped.clone()),
+        (items.boxed(), shutdown.stopped.clone()),
         async |(mut items, stopped)| {
             let item =
                 future::or(items.next(), async { stopped.recv().await.ok().and(None) }).await?;

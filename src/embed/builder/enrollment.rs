@@ -126,14 +126,14 @@ impl Builder {
 
     /// Opens the data directory, and checks that a new secret may be stored in it. `is_joining` is false when the node
     /// creates a cluster.
-    fn open_for_new_secret(&self, data: &Path, joins: bool) -> Result<Directory, Error> {
+    fn open_for_new_secret(&self, data: &Path, is_joining: bool) -> Result<Directory, Error> {
         let directory = Directory::open(data).map_err(Error::start)?;
         let is_used = joined::is_used(data);
-        let problem = if joins && is_used && JoinFiles::JOINED.secret_file(data).exists() {
+        let problem = if is_joining && is_used && JoinFiles::JOINED.secret_file(data).exists() {
             "already belongs to a cluster: start without the code to stay in it, or join with a new `data_dir`"
-        } else if joins && is_used && !self.merges {
+        } else if is_joining && is_used && !self.merges {
             "already has data: join with a new `data_dir`, or set `merge` to bring the data along"
-        } else if !joins && ClusterRecord::read(data).is_some_and(|it| it.had_secret()) {
+        } else if !is_joining && ClusterRecord::read(data).is_some_and(|it| it.had_secret()) {
             "belongs to a cluster with a secret: pass that with `secret_file`, or use a new `data_dir`"
         } else if !joined::hides_secret(data).map_err(Error::start)? {
             "is on a drive that cannot hide the secret from other accounts: use a `data_dir` in your home folder"
