@@ -106,13 +106,13 @@ impl Guide {
     /// the permit to change the cluster, and passes it to the step.
     pub(super) fn answer(
         &self,
-        turn: u32,
+        prompt_id: u32,
         choice: Option<usize>,
-        permit: impl FnOnce() -> Result<Permit, Error>,
+        acquire_permit: impl FnOnce() -> Result<Permit, Error>,
     ) -> Result<(), Error> {
         let mut state = self.0.lock();
         let Some(Report { prompt, .. }) = &mut state.report else { return Ok(()) };
-        let Some(Prompt { choices, reply, .. }) = prompt.as_ref().filter(|it| it.turn == turn)
+        let Some(Prompt { choices, reply, .. }) = prompt.as_ref().filter(|it| it.turn == prompt_id)
         else {
             return Ok(());
         };
@@ -121,7 +121,7 @@ impl Guide {
             return Err(Error::Invalid("Choose one of the answers.".into()));
         }
         // The send can be ignored: the channel has room for this one reply, and its step is waiting for it.
-        let _ = reply.try_send((choice, permit()?));
+        let _ = reply.try_send((choice, acquire_permit()?));
         *prompt = None;
         Ok(())
     }

@@ -54,18 +54,18 @@ impl Viewer {
             self.send("invalid", json!(reason)).await;
             return;
         }
-        task::spawn(Arc::clone(&self).follow_links());
-        task::spawn(Arc::clone(&self).follow_stamps());
-        let (started, mut watched) = (Instant::now(), Vec::new());
+        task::spawn(Arc::clone(&self).poll_links());
+        task::spawn(Arc::clone(&self).poll_stamps());
+        let (started, mut polled_peers) = (Instant::now(), Vec::new());
         while started.elapsed() < STREAM_TIME_MAX && !self.app.cluster.peers().is_empty() {
             let overview = overview(&self.app, &self.links.lock());
             if !self.send("overview", overview).await {
                 break;
             }
             for peer in self.app.cluster.peers() {
-                if !watched.contains(&peer.id) {
-                    watched.push(peer.id);
-                    task::spawn(Arc::clone(&self).follow_replica(peer.id));
+                if !polled_peers.contains(&peer.id) {
+                    polled_peers.push(peer.id);
+                    task::spawn(Arc::clone(&self).poll_replica(peer.id));
                 }
             }
             task::sleep(INTERVAL).await;
@@ -74,7 +74,7 @@ impl Viewer {
     }
 
     /// Keeps reading the profile at one replica, and sends each result with its latency.
-    async fn follow_replica(self: Arc<Self>, peer: NodeId) {
+    async fn poll_replica(self: Arc<Self>, peer: NodeId) {
         while !self.events.is_closed() {
             let started = Instant::now();
             let read = store::read(&self.app.cluster, peer, &self.profile).await;
@@ -91,7 +91,7 @@ impl Viewer {
 
     /// Keeps sending the stamps of the replicas' comments, by comment id: the Lamport counter as a `sequences` event,
     /// and the whole stamp as a `stamps` event.
-    async fn follow_stamps(self: Arc<Self>) {
+    async fn poll_stamps(self: Arc<Self>) {
         while !self.events.is_closed() {
             let stamps = store::stamps(&self.app.cluster, &self.profile).await;
             // The counters are strings, because a hybrid clock's value does not fit a JavaScript number.
@@ -105,7 +105,7 @@ impl Viewer {
         }
     }
 
-    async fn follow_links(self: Arc<Self>) {
+    async fn poll_links(self: Arc<Self>) {
         while !self.events.is_closed() {
             let links = self.app.cluster.links().await;
             *self.links.lock() = links;

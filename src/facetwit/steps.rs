@@ -458,11 +458,11 @@ async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
     script.prepare(Mode::Strong).await?;
     let mut peers = script.pick_three_peers()?;
     // A read brings the replica up to date, so that it knows the current primary.
-    let known = || async {
+    let known_primary = || async {
         script.read(&peers[0]).await.ok()?;
         script.status(&peers[0]).ok()?.primary
     };
-    let primary = script.wait_for("a primary", known).await?;
+    let primary = script.wait_for("a primary", known_primary).await?;
     peers.sort_by_key(|peer| peer.id.to_string() != primary);
     Ok(peers)
 }

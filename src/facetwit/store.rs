@@ -23,7 +23,7 @@ use super::{Error, picture, text};
 
 /// How much of a value `read` fetches: enough for a post's line of JSON or for a comment, even if every character is
 /// escaped.
-const POST_LINE_BYTES_MAX: i64 = 2 * text::MESSAGE_BYTES_MAX as i64 + 256;
+const JSON_BYTES_MAX: i64 = 2 * text::MESSAGE_BYTES_MAX as i64 + 256;
 
 /// A post without its picture's bytes.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -93,8 +93,7 @@ pub(crate) async fn read(
     profile: &str,
 ) -> Result<Profile, Error> {
     let (post, comment) = (key("post", profile)?, key("comment", profile)?);
-    let read_start =
-        |key| Operation::Text(Text::GetRange { key, start: 0, end: POST_LINE_BYTES_MAX });
+    let read_start = |key| Operation::Text(Text::GetRange { key, start: 0, end: JSON_BYTES_MAX });
     let operations = vec![read_start(Argument(&post)), read_start(Argument(&comment))];
     let both = Operation::Batch { watched: Vec::new(), operations };
     if let Answer::Array(answers) = Client::at(cluster, replica)?.execute(&both).await?
