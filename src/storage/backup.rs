@@ -159,8 +159,8 @@ pub struct BackupReader {
     salt: Option<Salt>,
     has_about: bool,
     /// Only its `pieces` is counted, to check the footer.
-    seen: BackupSummary,
-    ended: bool,
+    totals_so_far: BackupSummary,
+    has_footer: bool,
 }
 
 impl BackupReader {
@@ -191,7 +191,7 @@ impl BackupReader {
             }
             return self.next_part();
         };
-        if self.ended {
+        if self.has_footer {
             return if self.buffer.is_empty() {
                 Ok(None)
             } else {
@@ -232,7 +232,7 @@ impl BackupReader {
     /// # Errors
     /// When the footer has not been read.
     pub fn finish(&self) -> Result<(), BackupError> {
-        if self.ended {
+        if self.has_footer {
             return Ok(());
         }
         let is_input_empty = self.salt.is_none() && self.buffer.is_empty();
@@ -282,7 +282,7 @@ impl BackupReader {
                 Ok(BackupPart::About(payload))
             }
             (Kind::Data, true) => {
-                self.seen.pieces += 1;
+                self.totals_so_far.pieces += 1;
                 Ok(BackupPart::Records(payload))
             }
             (Kind::Footer, true) => {
@@ -290,13 +290,13 @@ impl BackupReader {
                     number.first_chunk().map_or(0, |number| u64::from_le_bytes(*number))
                 });
                 let (pieces, cells, bytes) = (numbers.next(), numbers.next(), numbers.next());
-                if pieces != Some(self.seen.pieces) || bytes != Some(self.offset) {
+                if pieces != Some(self.totals_so_far.pieces) || bytes != Some(self.offset) {
                     return Err(damaged("its trailer does not match its contents"));
                 }
-                self.ended = true;
+                self.has_footer = true;
                 let cells = cells.unwrap_or_default();
                 let bytes = self.offset + (FRAME_HEADER_BYTES + header.length) as u64;
-                Ok(BackupPart::End(BackupSummary { cells, bytes, ..self.seen }))
+                Ok(BackupPart::End(BackupSummary { cells, bytes, ..self.totals_so_far }))
             }
             _ => Err(damaged("unexpected chunk type")),
         }

@@ -290,7 +290,7 @@ fn is_data_file(name: &str) -> bool {
 }
 
 /// Whether a data directory may contain a file of this name.
-pub(super) fn is_known(name: &str) -> bool {
+pub(super) fn is_known_file(name: &str) -> bool {
     let is_format_file = name.strip_suffix(NEW_SUFFIX).unwrap_or(name) == FORMAT_FILE;
     is_format_file || name == LOCK_FILE || is_data_file(name)
 }

@@ -8,7 +8,7 @@ use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
 
-use super::directory::{check_is_new, file_names, is_absent, is_known, read_format};
+use super::directory::{check_is_new, file_names, is_absent, is_known_file, read_format};
 use super::error::StorageError;
 use super::recovery::check_required_segment;
 use super::segment::parse_file_number;
@@ -35,7 +35,7 @@ pub fn examine(path: &Path) -> Result<Examined, StorageError> {
     }
     let is_new = check_is_new(path)?;
     let names = file_names(path)?;
-    for name in names.iter().filter(|name| is_known(name)) {
+    for name in names.iter().filter(|name| is_known_file(name)) {
         let path = path.join(name);
         if path.is_dir() {
             continue;

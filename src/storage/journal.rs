@@ -178,14 +178,14 @@ pub(super) struct Queue {
     pub(super) waiting: Waiting,
     pub(super) state: State,
     /// How often the journal has gone from writing records to discarding them.
-    pub(super) gaps: u64,
+    pub(super) gap_count: u64,
     /// Whether a caller has requested a sync ahead of the interval.
     pub(super) sync_now: bool,
-    pub(super) stop: bool,
+    pub(super) must_close: bool,
     /// Whether a snapshot has requested a new segment.
-    pub(super) rotate: bool,
+    pub(super) must_rotate: bool,
     /// The response to `must_rotate`: the new segment's number, and the gap count at that time.
-    pub(super) rotated: Option<Result<(u64, u64), Stopped>>,
+    pub(super) rotation_result: Option<Result<(u64, u64), Stopped>>,
     /// Set when a snapshot is complete, to the gap count at its start. The syncing thread clears it.
     pub(super) snapshot_done_at_gap_count: Option<u64>,
     snapshot_running: bool,
@@ -212,7 +212,7 @@ struct Guard {
 
 impl Guard {
     fn close(&self) {
-        self.shared.request(|queue| queue.stop = true);
+        self.shared.request(|queue| queue.must_close = true);
         let thread = self.thread.lock().take();
         // The `on_durable` callback may drop the last handle on the syncing thread, which cannot join itself.
         if let Some(thread) = thread.filter(|it| it.thread().id() != thread::current().id()) {
@@ -280,7 +280,7 @@ impl Journal {
                 std::mem::take(&mut plan.snapshots),
             ),
         });
-        let thread = writer::start(Arc::clone(&shared), options, plan.next, claim)?;
+        let thread = writer::start(Arc::clone(&shared), options, plan.next_segment, claim)?;
         let guard = Guard { shared: Arc::clone(&shared), thread: Mutex::new(Some(thread)) };
         Ok((Self { shared, guard: Some(Arc::new(guard)) }, plan.recovery))
     }
@@ -458,12 +458,12 @@ impl Journal {
 
     /// Measures the free space for [`Self::shortfall`]. Returns `None` if the operating system does not report it.
     pub(crate) fn measure_space(&self) -> Option<Space> {
-        let stored = {
+        let appended_on_disk = {
             let queue = self.shared.queue.lock();
             self.appended_bytes().saturating_sub(queue.bytes as u64)
         };
         Space::of(self.directory().path())
-            .inspect(|space| self.directory().reserved().update_budget(*space, stored))
+            .inspect(|space| self.directory().reserved().update_budget(*space, appended_on_disk))
     }
 
     /// Returns how many more bytes must be free before the caller may add data. The journal accepts records regardless.
@@ -521,15 +521,15 @@ impl Journal {
     /// Rotates to a new segment, and returns its number and the gap count. Only the running snapshot may call this.
     pub(super) fn rotate(&self) -> Result<(u64, u64), Stopped> {
         self.shared.request(|queue| {
-            queue.rotated = None;
-            queue.rotate = true;
+            queue.rotation_result = None;
+            queue.must_rotate = true;
         });
         self.wait_for(|queue| {
             // On a full disk the syncing thread still answers. Once failed or closed it may have ended, so do not wait
             // for it.
             let has_ended = matches!(queue.state, State::Failed { .. } | State::Closed);
             let stopped = if has_ended { queue.state.stopped() } else { None };
-            queue.rotated.take().or(stopped.map(Err))
+            queue.rotation_result.take().or(stopped.map(Err))
         })
     }
 
@@ -538,7 +538,7 @@ impl Journal {
     pub(super) fn wait_until_synced(&self, position: Position) -> Result<u64, Stopped> {
         self.wait_for(|queue| {
             if self.shared.synced.load(Ordering::Acquire) >= position.0 {
-                return Some(Ok(queue.gaps));
+                return Some(Ok(queue.gap_count));
             }
             queue.state.stopped().map(Err)
         })
@@ -546,8 +546,8 @@ impl Journal {
 
     /// Reports a durable snapshot that started at this gap count, and waits until the syncing thread has processed the
     /// report. A journal that was catching up is then open again, unless another gap has occurred.
-    pub(super) fn report_snapshot_finished(&self, gaps: u64) {
-        self.shared.request(|queue| queue.snapshot_done_at_gap_count = Some(gaps));
+    pub(super) fn report_snapshot_finished(&self, gap_count: u64) {
+        self.shared.request(|queue| queue.snapshot_done_at_gap_count = Some(gap_count));
         self.wait_for(|queue| {
             let is_done =
                 queue.snapshot_done_at_gap_count.is_none() || queue.state.stopped().is_some();
@@ -582,11 +582,11 @@ impl Queue {
             spare: Vec::new(),
             waiting: Waiting::No,
             state: State::Open,
-            gaps: 0,
+            gap_count: 0,
             sync_now: false,
-            stop: false,
-            rotate: false,
-            rotated: None,
+            must_close: false,
+            must_rotate: false,
+            rotation_result: None,
             snapshot_done_at_gap_count: None,
             snapshot_running: false,
             salvaged,

@@ -117,9 +117,9 @@ pub struct Recovery {
 pub(super) struct RepairPlan {
     pub(super) recovery: Recovery,
     /// The number of the segment in which the journal continues.
-    pub(super) next: u64,
+    pub(super) next_segment: u64,
     /// The number of a segment that lacks an end marker, and the offset where its records end.
-    end: Option<(u64, usize)>,
+    unfinished_segment: Option<(u64, usize)>,
     /// Obsolete files, in a safe order of removal.
     leftovers: Vec<String>,
     /// Damaged snapshots, which are moved aside.
@@ -144,8 +144,14 @@ pub(super) fn read(
         |prefix| names.iter().filter_map(|name| parse_file_number(name, prefix)).collect();
     let segments: BTreeSet<u64> = numbers("segment-");
     let snapshots: BTreeSet<u64> = numbers("snapshot-");
-    let mut reader =
-        Reader { directory, visit, progress, done: 0, total: 0, plan: RepairPlan::default() };
+    let mut reader = Reader {
+        directory,
+        visit,
+        progress,
+        done_bytes: 0,
+        total_bytes: 0,
+        plan: RepairPlan::default(),
+    };
     reader.plan.segments = file_lengths(&segments, |number| segment_path(path, number))?;
     reader.plan.snapshots = file_lengths(&snapshots, |number| snapshot_path(path, number))?;
     if salvage {
@@ -211,8 +217,8 @@ struct Reader<'a> {
     visit: Visit<'a>,
     progress: &'a mut dyn FnMut(Progress),
     /// The bytes read so far, and the bytes to read in all, for `progress`.
-    done: u64,
-    total: u64,
+    done_bytes: u64,
+    total_bytes: u64,
     plan: RepairPlan,
 }
 
@@ -242,7 +248,7 @@ impl Reader<'_> {
         }
         let lengths = self.plan.segments.range(first_segment..).map(|(_, length)| *length);
         let snapshot_bytes = snapshot.and_then(|it| self.plan.snapshots.get(&it)).copied();
-        self.total = lengths.sum::<u64>() + snapshot_bytes.unwrap_or(0);
+        self.total_bytes = lengths.sum::<u64>() + snapshot_bytes.unwrap_or(0);
         if let Some(number) = snapshot {
             self.plan.recovery.snapshot = Some(number);
             let salvage = false;
@@ -297,8 +303,8 @@ impl Reader<'_> {
     fn read_snapshot(&mut self, number: u64, salvage: bool) -> Result<(), StorageError> {
         let path = snapshot_path(self.directory.path(), number);
         let (visit, progress) = (&mut self.visit, &mut self.progress);
-        let (before, total) = (self.done, self.total);
-        let (mut done, mut reported) = (before, before);
+        let (before, total_bytes) = (self.done_bytes, self.total_bytes);
+        let (mut done_bytes, mut reported) = (before, before);
         let found = read_snapshot(
             &path,
             self.directory.id(),
@@ -306,10 +312,10 @@ impl Reader<'_> {
             salvage,
             &mut |bytes| visit(RecoveredFrame { kind: FrameKind::Snapshot, bytes }),
             &mut |bytes| {
-                done += bytes;
-                if done - reported >= PROGRESS_STEP_BYTES {
-                    reported = done;
-                    progress(Progress { bytes_read: done, bytes_total: total });
+                done_bytes += bytes;
+                if done_bytes - reported >= PROGRESS_STEP_BYTES {
+                    reported = done_bytes;
+                    progress(Progress { bytes_read: done_bytes, bytes_total: total_bytes });
                 }
             },
         )?;
@@ -323,9 +329,9 @@ impl Reader<'_> {
     }
 
     fn report_progress(&mut self, bytes: u64) {
-        self.done += bytes;
+        self.done_bytes += bytes;
         self.plan.recovery.bytes += bytes;
-        (self.progress)(Progress { bytes_read: self.done, bytes_total: self.total });
+        (self.progress)(Progress { bytes_read: self.done_bytes, bytes_total: self.total_bytes });
     }
 
     /// Replays the segments from `first` on, and plans where the journal continues.
@@ -393,13 +399,13 @@ impl Reader<'_> {
             }
             self.report_progress(file.len() as u64);
         }
-        self.plan.next = last_used.map_or(first, |last_used| last_used + 1);
+        self.plan.next_segment = last_used.map_or(first, |last_used| last_used + 1);
         // A segment without records is replaced, and needs no end marker.
-        self.plan.end = tail.filter(|(number, _)| *number < self.plan.next);
-        debug_assert!(last_before_gap + 1 >= self.plan.next, "no hole is left behind");
-        // Remove the later segments from the last one backwards, so that a crash leaves no hole. Segment `next` is
+        self.plan.unfinished_segment = tail.filter(|(number, _)| *number < self.plan.next_segment);
+        debug_assert!(last_before_gap + 1 >= self.plan.next_segment, "no hole is left behind");
+        // Remove the later segments from the last one backwards, so that a crash leaves no hole. Segment `next_segment` is
         // overwritten instead.
-        let surplus = segments.range(self.plan.next + 1..).rev();
+        let surplus = segments.range(self.plan.next_segment + 1..).rev();
         self.plan.leftovers.extend(surplus.map(|number| format!("segment-{number:012}")));
         Ok(())
     }
@@ -435,7 +441,7 @@ impl Reader<'_> {
     ) -> Result<(), StorageError> {
         let path = self.directory.path().to_owned();
         let all = self.plan.segments.values().chain(self.plan.snapshots.values());
-        self.total = all.sum();
+        self.total_bytes = all.sum();
         let required_by_blob = self.salvage_required_segment(segments);
         let first_expected = snapshots.last().copied().unwrap_or(1);
         if let Some(first) = segments.first().filter(|first| **first > first_expected) {
@@ -470,11 +476,11 @@ impl Reader<'_> {
                 record_skipped(&mut self.plan.recovery.skipped, &segment, 0, error.to_string());
                 continue;
             }
-            let end = self.salvage_segment(&segment, &file, number);
+            let end_marker = self.salvage_segment(&segment, &file, number);
             self.report_progress(file.len() as u64);
             // If the last segment's end marker says that another follows, that one is missing too. Report it unless
             // `salvage_required_segment` has.
-            if end == Some(Kind::Rotated) && segments.last() == Some(&number) {
+            if end_marker == Some(Kind::Rotated) && segments.last() == Some(&number) {
                 required = required.max(number + 1);
                 if required > required_by_blob {
                     record_missing(&mut self.plan.recovery.skipped, required);
@@ -483,7 +489,7 @@ impl Reader<'_> {
         }
         let last = segments.last().max(snapshots.last()).copied().unwrap_or(0);
         // Also skip the number of a missing segment, so that the new one is not mistaken for it.
-        self.plan.next = last.max(required) + 1;
+        self.plan.next_segment = last.max(required) + 1;
         Ok(())
     }
 
@@ -586,7 +592,7 @@ impl RepairPlan {
     /// removes leftovers.
     pub(super) fn apply(&mut self, directory: &Directory) -> Result<(), StorageError> {
         let path = directory.path();
-        if let Some((number, records_end)) = self.end {
+        if let Some((number, records_end)) = self.unfinished_segment {
             let bytes = end_segment(directory, number, records_end)?;
             self.segments.insert(number, bytes);
         }

@@ -126,8 +126,8 @@ impl Reserve {
     }
 
     /// Updates the budget from a measurement. `appended_on_disk` counts the appended bytes that were written before it.
-    pub(super) fn update_budget(&self, space: Space, stored: u64) {
-        let budget = signed(self.free_for_snapshot(space).saturating_add(stored));
+    pub(super) fn update_budget(&self, space: Space, appended_on_disk: u64) {
+        let budget = signed(self.free_for_snapshot(space).saturating_add(appended_on_disk));
         self.budget.0.store(budget - signed(2 * space.margin), Relaxed);
     }
 

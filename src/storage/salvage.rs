@@ -13,8 +13,8 @@ use std::io::Read;
 use std::path::Path;
 
 use super::directory::{
-    Directory, FORMAT_FILE, check_is_new, create_if_absent, file_names, is_known, lock, random_id,
-    read_format, remove_unfinished, set_aside, write_format,
+    Directory, FORMAT_FILE, check_is_new, create_if_absent, file_names, is_known_file, lock,
+    random_id, read_format, remove_unfinished, set_aside, write_format,
 };
 use super::error::StorageError;
 use super::frame::{BadHeader, FILE_HEADER_BYTES, FileHeader, FileKind};
@@ -33,7 +33,7 @@ impl Directory {
         let Some(_) = format_error(path)? else { return Ok((Self::open(path)?, Vec::new())) };
         // Check before locking, so that no lock file is left in a foreign directory.
         let mut names = file_names(path)?.into_iter();
-        if let Some(file) = names.find(|name| !is_known(name)) {
+        if let Some(file) = names.find(|name| !is_known_file(name)) {
             return Err(StorageError::Foreign { path: path.to_owned(), file });
         }
         let lock = lock(path)?;

@@ -38,9 +38,9 @@ const SLOW_SYNC: Duration = Duration::from_millis(10);
 /// file system commit its own journal, which delays the next sync.
 const TRUNCATION_DIVISOR: usize = 128;
 /// The space that every segment reserves for its end marker.
-const END_BYTES: usize = FRAME_HEADER_BYTES;
+const END_MARKER_BYTES: usize = FRAME_HEADER_BYTES;
 /// The bytes of a segment that cannot hold records.
-pub(super) const SEGMENT_OVERHEAD_BYTES: usize = FILE_HEADER_BYTES + END_BYTES;
+pub(super) const SEGMENT_OVERHEAD_BYTES: usize = FILE_HEADER_BYTES + END_MARKER_BYTES;
 
 pub(super) fn segment_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("segment-{number:012}"))
@@ -131,7 +131,7 @@ impl Segment {
         let (mut frames, mut bytes) = (0, 0);
         while let Some(rest) = buffer.get_mut(bytes..).filter(|rest| !rest.is_empty()) {
             let length = frame::pushed_bytes(rest);
-            if length > self.bytes.saturating_sub(self.used + bytes + END_BYTES) {
+            if length > self.bytes.saturating_sub(self.used + bytes + END_MARKER_BYTES) {
                 break;
             }
             frame::finish_header(rest, self.salt, (self.used + bytes) as u64, self.synced as u32);
@@ -204,10 +204,10 @@ fn preallocate(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result
     let mut left = bytes.saturating_sub(header.len());
     let (mut unsynced, mut step) = (0, ZERO_BLOCK_BYTES.max(bytes / PREALLOCATION_SYNCS));
     while left > 0 {
-        let piece = zeros.get(..left).unwrap_or(&zeros);
-        file.write_all(piece)?;
-        left -= piece.len();
-        unsynced += piece.len();
+        let block = zeros.get(..left).unwrap_or(&zeros);
+        file.write_all(block)?;
+        left -= block.len();
+        unsynced += block.len();
         if unsynced >= step {
             let began = Instant::now();
             system::sync_data(file)?;
@@ -280,7 +280,7 @@ pub(super) fn scan<E>(
 /// The writer also truncates a segment when it finishes it. A power failure at that moment can leave a file that is
 /// exactly long enough for the end marker, but lacks it. No record is lost then, so that case does not count.
 pub(super) fn is_truncated(file: &[u8], header: &FileHeader, records_end: usize) -> bool {
-    let lacks_only_marker = file.len() == records_end + END_BYTES
+    let lacks_only_marker = file.len() == records_end + END_MARKER_BYTES
         && frame::find_header(file, header.salt(), records_end, |_| true).is_none();
     (file.len() as u64) < header.length && !lacks_only_marker
 }
@@ -300,8 +300,8 @@ fn classify_tail(file: &[u8], salt: Salt, offset: usize, what: &'static str) -> 
 /// Whether there is nothing but zeros.
 pub(super) fn is_zero(bytes: &[u8]) -> bool {
     // Compare in blocks for speed, because most of a segment can be zeros.
-    let mut pieces = bytes.chunks_exact(64);
-    pieces.all(|piece| piece == [0; 64]) && pieces.remainder().iter().all(|byte| *byte == 0)
+    let mut blocks = bytes.chunks_exact(64);
+    blocks.all(|block| block == [0; 64]) && blocks.remainder().iter().all(|byte| *byte == 0)
 }
 
 /// The usual length of a segment: about a second of heavy load, and small enough to read at once.

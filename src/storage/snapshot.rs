@@ -49,14 +49,14 @@ pub struct SnapshotWriter {
     number: u64,
     salt: Salt,
     /// How often the journal had started to discard records when the snapshot began.
-    gaps: u64,
+    gap_count: u64,
     buffer: Vec<u8>,
     /// The file offset of the buffer's start.
     offset: u64,
     /// The file offset up to which the file is synced.
     synced: u64,
     frames: u64,
-    finished: bool,
+    has_final_name: bool,
 }
 
 /// A snapshot that was written.
@@ -71,7 +71,11 @@ pub struct Snapshot {
 }
 
 impl SnapshotWriter {
-    pub(super) fn create(journal: Journal, number: u64, gaps: u64) -> Result<Self, StorageError> {
+    pub(super) fn create(
+        journal: Journal,
+        number: u64,
+        gap_count: u64,
+    ) -> Result<Self, StorageError> {
         let directory = journal.directory();
         let path = snapshot_path(directory.path(), number);
         let temporary = with_new_suffix(&path);
@@ -89,12 +93,12 @@ impl SnapshotWriter {
             file,
             number,
             salt,
-            gaps,
+            gap_count,
             buffer,
             offset: 0,
             synced: 0,
             frames: 0,
-            finished: false,
+            has_final_name: false,
         })
     }
 
@@ -119,7 +123,7 @@ impl SnapshotWriter {
     /// file cannot be written. The old files are unchanged then.
     pub fn finish(mut self) -> Result<Snapshot, StorageError> {
         self.flush()?;
-        self.journal.sync_without_new_gap(self.journal.appended(), self.gaps)?;
+        self.journal.sync_without_new_gap(self.journal.appended(), self.gap_count)?;
         let footer = [self.frames.to_le_bytes(), self.offset.to_le_bytes()].concat();
         self.push(Kind::Footer, &footer);
         self.flush()?;
@@ -127,9 +131,9 @@ impl SnapshotWriter {
             .map_err(|source| StorageError::io("sync", &self.temporary, source))?;
         crate::system::rename(&self.temporary, &self.path)
             .map_err(|source| StorageError::io("rename", &self.path, source))?;
-        self.finished = true;
+        self.has_final_name = true;
         sync_directory(self.journal.directory().path())?;
-        self.journal.install_snapshot(self.number, self.offset, self.gaps)?;
+        self.journal.install_snapshot(self.number, self.offset, self.gap_count)?;
         Ok(Snapshot { number: self.number, frames: self.frames, bytes: self.offset })
     }
 
@@ -161,7 +165,7 @@ impl SnapshotWriter {
 
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
-        if !self.finished {
+        if !self.has_final_name {
             // If it cannot be removed now, it is removed at the next start.
             let _ = fs::remove_file(&self.temporary);
         }
@@ -179,14 +183,14 @@ impl Journal {
     /// created.
     pub fn begin_snapshot(&self) -> Result<SnapshotWriter, StorageError> {
         self.mark_snapshot_running()?;
-        let begun = self.rotate().map_err(StorageError::from).and_then(|(number, gaps)| {
+        let begun = self.rotate().map_err(StorageError::from).and_then(|(number, gap_count)| {
             let path = self.directory().path();
             let file_length =
                 |name: &String| path.join(name).metadata().map_or(0, |file| file.len());
             let replaced_bytes = replaced_files(path, number)?.keys().map(file_length).sum();
             self.directory().reserved().set_replaced(replaced_bytes);
             // From here on, the writer's `Drop` marks the snapshot as ended.
-            SnapshotWriter::create(self.unguarded(), number, gaps)
+            SnapshotWriter::create(self.unguarded(), number, gap_count)
         });
         if begun.is_err() {
             self.mark_snapshot_ended();
@@ -196,17 +200,22 @@ impl Journal {
 
     /// Syncs all records up to `position`, and waits for that. Fails if a record was discarded since the journal had
     /// this `gap_count`.
-    fn sync_without_new_gap(&self, position: Position, gaps: u64) -> Result<(), StorageError> {
+    fn sync_without_new_gap(&self, position: Position, gap_count: u64) -> Result<(), StorageError> {
         self.sync_now();
         match self.wait_until_synced(position) {
-            Ok(gaps_now) if gaps_now == gaps => Ok(()),
+            Ok(current_gap_count) if current_gap_count == gap_count => Ok(()),
             Ok(_) | Err(Stopped::Full { .. }) => Err(StorageError::SnapshotOvertaken),
             Err(stopped) => Err(stopped.into()),
         }
     }
 
     /// Removes the files that a durable snapshot replaces, and reopens a journal that was catching up.
-    fn install_snapshot(&self, number: u64, bytes: u64, gaps: u64) -> Result<(), StorageError> {
+    fn install_snapshot(
+        &self,
+        number: u64,
+        bytes: u64,
+        gap_count: u64,
+    ) -> Result<(), StorageError> {
         let path = self.directory().path();
         self.shared.counters.set_snapshot(number, bytes);
         let names = replaced_files(path, number)?;
@@ -227,7 +236,7 @@ impl Journal {
             }
         }
         self.shared.queue.lock().salvaged = false;
-        self.report_snapshot_finished(gaps);
+        self.report_snapshot_finished(gap_count);
         Ok(())
     }
 }

@@ -64,11 +64,11 @@ struct Work {
     chunks: Vec<Vec<u8>>,
     /// The chunks' share of [`Queue::bytes`].
     bytes: usize,
-    sync: bool,
-    rotate: bool,
+    must_sync: bool,
+    must_rotate: bool,
     /// Set if a snapshot has been completed, to the number of gaps at its start.
     snapshot_done_at_gap_count: Option<u64>,
-    stop: bool,
+    must_close: bool,
 }
 
 struct Writer {
@@ -80,7 +80,7 @@ struct Writer {
     preparer: Preparer,
     segment: Option<Segment>,
     /// The number of the segment to create while `segment` is `None`.
-    next: u64,
+    next_segment_number: u64,
     /// Whether `journal.blob`, which names a segment that must exist, has yet to be updated since the journal was
     /// opened.
     must_update_journal_blob: bool,
@@ -102,7 +102,7 @@ struct Writer {
 pub(super) fn start(
     shared: Arc<Shared>,
     options: JournalOptions,
-    next: u64,
+    next_segment_number: u64,
     claim: JournalClaim,
 ) -> Result<JoinHandle<()>, StorageError> {
     let segment_bytes = options.segment_bytes.clamp(SEGMENT_OVERHEAD_BYTES, SEGMENT_BYTES_MAX);
@@ -115,7 +115,7 @@ pub(super) fn start(
         segment_bytes,
         on_durable: options.on_durable,
         segment: None,
-        next,
+        next_segment_number,
         // A salvage leaves `journal.blob` unchanged: until a snapshot is complete, recovery must still depend on the
         // old files, and not on this segment.
         must_update_journal_blob: !options.salvage,
@@ -163,9 +163,9 @@ impl Writer {
         let _guard = FailOnPanic(Arc::clone(&self.shared));
         loop {
             let work = self.wait_for_work();
-            let stop = work.stop;
+            let must_close = work.must_close;
             self.perform(work);
-            if stop {
+            if must_close {
                 return;
             }
         }
@@ -218,8 +218,8 @@ impl Writer {
                 now >= until || queue.bytes >= WRITE_BATCH_BYTES
             }
         };
-        let is_requested = queue.stop
-            || queue.rotate
+        let is_requested = queue.must_close
+            || queue.must_rotate
             || queue.sync_now
             || queue.snapshot_done_at_gap_count.is_some();
         let is_retry_due = self.retry_at.is_some_and(|at| now >= at);
@@ -233,9 +233,9 @@ impl Writer {
             chunks: std::mem::take(&mut queue.chunks),
             bytes: queue.bytes,
             sync: is_sync_due || sync_now || self.sync == Sync::Always,
-            rotate: std::mem::take(&mut queue.rotate),
+            must_rotate: std::mem::take(&mut queue.must_rotate),
             snapshot_done_at_gap_count: queue.snapshot_done_at_gap_count,
-            stop: queue.stop,
+            must_close: queue.must_close,
         })
     }
 
@@ -248,20 +248,20 @@ impl Writer {
         if self.segment.is_some() {
             let written = self.write(&mut work.chunks);
             let done = match written {
-                Ok(()) if work.sync || work.stop => self.sync(),
+                Ok(()) if work.sync || work.must_close => self.sync(),
                 other => other,
             };
             if let Err(failure) = done {
                 self.stop_accepting(failure);
             }
         }
-        if let Some(gaps) = work.snapshot_done_at_gap_count {
-            self.on_snapshot_finished(gaps);
+        if let Some(gap_count) = work.snapshot_done_at_gap_count {
+            self.on_snapshot_finished(gap_count);
         }
-        if work.rotate {
+        if work.must_rotate {
             self.rotate_for_snapshot();
         }
-        if work.stop {
+        if work.must_close {
             self.close();
         }
         let mut queue = self.shared.queue.lock();
@@ -312,7 +312,7 @@ impl Writer {
         }
         // Part of the batch may be in the file beyond the records that count as written. So the segment gets no end
         // marker, and the next one starts after a gap.
-        self.next = segment.number + 1;
+        self.next_segment_number = segment.number + 1;
         if self.dirty_since.take().is_some() {
             if let Err(error) = segment.sync() {
                 return JournalWriteFailure::Failed(format!(
@@ -393,10 +393,10 @@ impl Writer {
             (State::Full { reason }, ..) => Err(Stopped::Full { reason: reason.clone() }),
             (State::Failed { reason }, ..) => Err(Stopped::Failed { reason: reason.clone() }),
             (_, Some(stopped), _) => Err(stopped),
-            (_, None, Some(number)) => Ok((number, queue.gaps)),
+            (_, None, Some(number)) => Ok((number, queue.gap_count)),
             (_, None, None) => Err(Stopped::Closed),
         };
-        queue.rotated = Some(answer);
+        queue.rotation_result = Some(answer);
         drop(queue);
         self.shared.notify_state();
     }
@@ -406,10 +406,10 @@ impl Writer {
     /// Creates a segment when none is open.
     fn open_segment(&mut self, bytes: usize, after_gap: bool) -> Result<(), StorageError> {
         let directory = &self.shared.directory;
-        let segment = Segment::create(directory, self.next, bytes, after_gap)?;
+        let segment = Segment::create(directory, self.next_segment_number, bytes, after_gap)?;
         self.shared.counters.set_segment_length(segment.number, segment.bytes);
         if self.must_update_journal_blob {
-            write_required_segment(directory.path(), self.next)?;
+            write_required_segment(directory.path(), self.next_segment_number)?;
             self.must_update_journal_blob = false;
         }
         self.segment = Some(segment);
@@ -419,7 +419,7 @@ impl Writer {
     /// Enters `Full` or `Failed`, and discards the pending records and all later ones.
     fn stop_accepting(&mut self, mut failure: JournalWriteFailure) {
         if let Some(mut segment) = self.segment.take() {
-            self.next = segment.number + 1;
+            self.next_segment_number = segment.number + 1;
             // `NoRoom` with an open segment comes from `rotate`, which has synced the segment, so it is safe to
             // finalize.
             if matches!(failure, JournalWriteFailure::NoRoom(_)) {
@@ -448,7 +448,7 @@ impl Writer {
         let mut queue = self.shared.queue.lock();
         queue.chunks.clear();
         queue.bytes = 0;
-        queue.gaps += 1;
+        queue.gap_count += 1;
         queue.state = state;
         // All records after the last written one are lost. The lock keeps appends out while they are counted.
         self.shared.counters.record_discard(queue.appended - self.written);
@@ -466,8 +466,13 @@ impl Writer {
         let has_discarded_since = |written: u64| shared.queue.lock().appended != written;
         let after_gap = self.has_gap || has_discarded_since(self.written);
         let (bytes_min, usual) = (SEGMENT_OVERHEAD_BYTES, self.segment_bytes);
-        let length =
-            segment_length(&shared.directory, self.next, Purpose::CatchingUp, bytes_min, usual);
+        let length = segment_length(
+            &shared.directory,
+            self.next_segment_number,
+            Purpose::CatchingUp,
+            bytes_min,
+            usual,
+        );
         let opened = length.and_then(|bytes| match self.open_segment(bytes, after_gap) {
             // A quota can be lower than the free space.
             Err(error) if error.is_no_room() => {
@@ -506,10 +511,10 @@ impl Writer {
     }
 
     /// Handles a completed snapshot that began at this gap count. Reopens the journal if no gap has occurred since.
-    fn on_snapshot_finished(&mut self, gaps: u64) {
+    fn on_snapshot_finished(&mut self, gap_count: u64) {
         let mut queue = self.shared.queue.lock();
         queue.snapshot_done_at_gap_count = None;
-        let caught_up = queue.state == State::CatchingUp && queue.gaps == gaps;
+        let caught_up = queue.state == State::CatchingUp && queue.gap_count == gap_count;
         if caught_up {
             queue.state = State::Open;
             self.has_gap = false;
@@ -541,7 +546,7 @@ impl Writer {
         let late: usize = queue.chunks.drain(..).map(|chunk| frames_in(&chunk)).sum();
         self.shared.counters.record_discard(late as u64);
         queue.bytes = 0;
-        queue.rotated = Some(Err(Stopped::Closed));
+        queue.rotation_result = Some(Err(Stopped::Closed));
         drop(queue);
         self.shared.notify_state();
         self.shared.segment_begun.notify(usize::MAX);
