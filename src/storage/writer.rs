@@ -232,7 +232,7 @@ impl Writer {
         Some(Work {
             chunks: std::mem::take(&mut queue.chunks),
             bytes: queue.bytes,
-            sync: is_sync_due || sync_now || self.sync == Sync::Always,
+            must_sync: is_sync_due || sync_now || self.sync == Sync::Always,
             must_rotate: std::mem::take(&mut queue.must_rotate),
             snapshot_done_at_gap_count: queue.snapshot_done_at_gap_count,
             must_close: queue.must_close,
@@ -248,7 +248,7 @@ impl Writer {
         if self.segment.is_some() {
             let written = self.write(&mut work.chunks);
             let done = match written {
-                Ok(()) if work.sync || work.must_close => self.sync(),
+                Ok(()) if work.must_sync || work.must_close => self.sync(),
                 other => other,
             };
             if let Err(failure) = done {
