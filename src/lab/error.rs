@@ -14,18 +14,18 @@ pub enum MeasureError {
     /// The cluster's secret or a node's keys could not be generated.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Strong mode did not begin at all nodes in time.
+    /// An unpartitioned cluster did not settle in time. Usually strong mode had not begun at every node.
     #[error("after {LINKING_TIME_MAX:?} strong mode had not begun at all nodes")]
     NotOpened,
     /// The nodes did not find each other.
     #[error("after {LINKING_TIME_MAX:?} only {linked} of {wanted} links were up")]
     NotLinked {
-        /// The number of links that were up.
+        /// The number of links that were up, each counted at both of its ends.
         linked: usize,
-        /// The number of links expected.
+        /// The number of links expected, counted likewise.
         wanted: usize,
     },
 }
 
-/// How long the lab waits while a cluster's nodes make no progress in connecting to each other.
+/// How long the lab waits for a new cluster's nodes to link. `compare --peak` also uses it for each step of its set-up.
 pub(in crate::lab) const LINKING_TIME_MAX: Duration = Duration::from_secs(60);

@@ -5,12 +5,13 @@ pub(in crate::lab) fn number(number: Option<f64>) -> String {
     number.map_or("-".to_owned(), short)
 }
 
-/// Formats a value that the user chose, without trailing zeros.
+/// Formats a value that the user chose, with at most six decimal places and without trailing zeros.
 pub(in crate::lab) fn plain(number: f64) -> String {
     ((number * 1e6).round() / 1e6).to_string()
 }
 
-/// Formats a number with three significant digits, but at most three decimal places and never in scientific notation.
+/// Formats a number with as many decimal places, up to three, as give it three significant digits: `1234`, `12.3`,
+/// `0.012`.
 pub(in crate::lab) fn short(number: f64) -> String {
     // Each bound is the smallest value that rounds up to 100, 10 or 1.
     let places = match number.abs() {

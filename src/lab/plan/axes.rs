@@ -92,14 +92,16 @@ pub(crate) enum Down {
 }
 
 impl Axes {
-    /// Whether the axes vary a parameter that affects only eventual mode.
+    /// Whether the flags ask for an experiment on gossip: several intervals or fan-outs, any topology, rumors or
+    /// classic rounds. These affect only eventual mode.
     pub(crate) fn varies_gossip(&self) -> bool {
         self.intervals.len().max(self.fanouts.len()) > 1
             || !self.topologies.is_empty()
             || self.methods.iter().any(|it| it.rumor.is_some() || it.is_classic)
     }
 
-    /// Whether the axes vary more than modes and strategies. Such a comparison runs fewer of those by default.
+    /// Whether the flags ask for more than a comparison of modes, plain strategies and clocks. To limit the
+    /// combinations, such a comparison has only one profile, strategy and cluster size by default.
     pub(crate) fn varies_beyond_strategies(&self) -> bool {
         let values_on_other_axes = self.losses.len()
             + self.downs.len()
@@ -177,7 +179,7 @@ impl Axes {
         self.expand_other_axes(points)
     }
 
-    /// Expands `points`, which differ only in profile, size, mode and method, along all other axes.
+    /// Expands `points` along all axes other than profile, size, program, mode and method.
     fn expand_other_axes(&self, mut points: Vec<Point>) -> Vec<Point> {
         // Each predicate selects the points that an axis affects.
         let always = |_: &Point| true;
@@ -206,8 +208,9 @@ impl Axes {
         expand(&mut points, &absences, always, |point, (joiner, missed)| {
             // The joiner is absent during the whole load, so the load is as long as the number of missed writes.
             (point.conditions.joiner, point.config.writes) = (Some(joiner), missed);
-            // In strong mode the returning node joins late too, so that both kinds of joiner are non-voters beside the
-            // same voters.
+            // A new node joins after the cluster has formed, and so does not vote. In unpartitioned strong mode, a
+            // returning node first joins that way too. Both kinds then catch up as non-voters from the same voters, and
+            // can be compared.
             point.has_late_joiner =
                 joiner == Joiner::New || point.is_strong() && self.layout.is_none();
         });

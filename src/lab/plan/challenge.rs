@@ -41,7 +41,8 @@ pub(crate) struct Challenge {
     pub(in crate::lab) limits: Option<Limits>,
 }
 
-/// The limits that a solution must stay below. The two times limit how long reads still miss a broadcast value.
+/// The limits that a solution must stay below. `median_ms` and `max_ms` limit for how long reads go on missing a value
+/// that was broadcast.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
 pub(in crate::lab) struct Limits {
     pub(in crate::lab) messages_per_operation: u64,

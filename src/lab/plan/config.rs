@@ -9,8 +9,8 @@
 //! or more times, each *run* with its own seed. All configurations of a comparison share those seeds, so that run 2 of
 //! one faces the same load as run 2 of another.
 //!
-//! Invariant: a [`CompareConfig`] and the program's version fully determine a comparison, and
-//! [`CompareConfig::command_line`] turns it back into the command that repeats it.
+//! Invariant: a [`CompareConfig`], any further flags in `Axes` and the program's version determine a comparison's
+//! experiments and their load. [`CompareConfig::command_line`] turns the former back into a command.
 
 use std::fmt;
 use std::str::FromStr;
@@ -44,7 +44,7 @@ pub struct Spreading {
     pub strategy: Strategy,
 }
 
-/// All parameters of a comparison.
+/// The basic parameters of a comparison. The crate's own `Axes` adds the other flags, such as `--loss`.
 #[derive(Debug, Clone)]
 pub struct CompareConfig {
     /// The modes to compare.
@@ -65,7 +65,8 @@ pub struct CompareConfig {
     pub value_bytes: usize,
     /// The period of each node's rounds.
     pub interval: Duration,
-    /// The number of peers to which a write is pushed eagerly; `None` for the node's default.
+    /// The number of peers to which a write is pushed eagerly, or of partners in a classic round; `None` for the
+    /// default.
     pub fanout: Option<usize>,
     /// How often each configuration is run.
     pub runs: usize,
@@ -158,8 +159,8 @@ impl CompareConfig {
         }
     }
 
-    /// Returns the seed of run `run` (from 0). Run 0 uses the base seed itself, so any run of a long comparison can be
-    /// repeated alone by passing its seed.
+    /// Returns the seed of run `run` (from 0). Run 0 uses the base seed itself. To repeat one run of a long comparison
+    /// alone, pass its seed as `--seed`, with `--runs 1`.
     pub fn run_seed(&self, run: usize) -> u64 {
         self.seed.wrapping_add(RUN_SEED_STEP.wrapping_mul(run as u64))
     }

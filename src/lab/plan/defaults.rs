@@ -11,8 +11,8 @@ const LOAD_AFTER_LAST_EVENT: Duration = Duration::from_secs(1);
 /// Events after this time do not extend the load, since a profile may express "for ever" as an hour.
 const EVENT_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Returns the fewest writes with which the load, at the highest rate, outlasts every fault and the first occurrence of
-/// every partition.
+/// Returns the fewest writes with which the load, at the highest rate, outlasts the start and end of each node failure
+/// and of each partition's first occurrence. Times after `EVENT_TIME_MAX` are ignored.
 pub(crate) fn writes_through_faults(config: &CompareConfig, axes: &Axes) -> usize {
     let profiles = || config.links.iter().map(|links| &links.profile);
     let faults_from_flags = axes.downs.iter().filter_map(|down| match down {

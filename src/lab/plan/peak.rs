@@ -23,8 +23,8 @@ const SEQUENCE_BYTES_MAX: usize = 256 << 20;
 
 const PIPELINE_REQUESTS_MAX: usize = 16;
 
-/// The most bytes of values in one pipeline. A client reads replies only after it has sent a whole pipeline, so the
-/// pipeline must fit into a socket's buffer.
+/// The most bytes of values in a pipeline of several requests. A client reads replies only after it has sent a whole
+/// pipeline, so the pipeline must fit into a socket's buffer.
 const PIPELINE_BYTES_MAX: usize = 32 << 10;
 
 /// How many bytes at the end of a large value are replaced with random ones each time that the value is sent.
@@ -62,7 +62,7 @@ pub(in crate::lab) struct Routes {
     pub(in crate::lab) replicas: Vec<Vec<usize>>,
 }
 
-/// Encoded requests that are sent to one node in a single write.
+/// Encoded requests that are sent to one node together.
 #[derive(Debug, Default)]
 pub(in crate::lab) struct Pipeline {
     pub(in crate::lab) node: usize,

@@ -1,8 +1,8 @@
 //! Defines a *point*: the full description of one experiment, with one value for each parameter that `compare` can
 //! vary. Runs on real, simulated and attached (already running) clusters all take a `Point`.
 //!
-//! Its parameters are spread over three types. `CompareConfig` has the load, `Configuration` the mode, strategy,
-//! network profile and cluster size, and `Conditions` the optional rest, such as failures.
+//! Most of its parameters are in three types. `CompareConfig` has the load, `Configuration` the mode, strategy, network
+//! profile and cluster size, and `Conditions` the optional rest, such as failures.
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,12 +39,13 @@ pub(crate) struct Point {
     /// The numbers of shards and replicas. Present only if layouts are compared.
     pub(crate) shape: Option<Shape>,
     pub(crate) conditions: Conditions,
-    /// Whether each write has its own key. Some experiments need that, because an overwritten write need not spread or
-    /// be fetched by a joiner.
+    /// Whether each write has its own key, as with `--missed` and `--program`. With shared keys, a write that was
+    /// overwritten would not have to spread, and a joiner would fetch fewer writes than it had missed.
     pub(in crate::lab) has_distinct_keys: bool,
     /// Whether an extra node was added to serve as a non-voter.
     pub(in crate::lab) has_non_voter: bool,
-    /// Whether the last node joins after the others have formed the cluster, and so does not vote.
+    /// Whether the last node joins after the others have formed the cluster. In an unpartitioned cluster it then does
+    /// not vote.
     pub(in crate::lab) has_late_joiner: bool,
     /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
     /// the start. In an attached run, the user causes the failure.
@@ -61,7 +62,7 @@ pub(crate) struct Conditions {
     pub(crate) topology: Topology,
     /// Replaces the loss of the profile's links.
     pub(crate) loss_percent: Option<f64>,
-    /// How many nodes crash as the load begins.
+    /// The N of `--down N`: how many nodes fail as the load begins.
     pub(crate) down: usize,
     /// The K of `rumor:K`, if writes spread by rumor mongering.
     pub(crate) rumor: Option<u8>,
@@ -174,7 +175,7 @@ impl Point {
             Some(existing.map_or(fault.to_string(), |existing| format!("{existing} {fault}")));
     }
 
-    /// Whether any node fails or any link is cut during the load.
+    /// Whether any node fails or is absent, or any link is cut, during the load.
     pub(in crate::lab) fn has_disruptions(&self) -> bool {
         self.configuration.profile.first_cut().is_some_and(|at| at < self.config.issuing())
             || self.conditions.down > 0

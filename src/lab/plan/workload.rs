@@ -7,13 +7,15 @@
 //! up is visible.
 //!
 //! The load is a pure function of its parameters and a seed. Real and simulated runs, and every strategy and mode of
-//! one comparison, issue the same writes to the same nodes at the same times, so that differences are due to the
-//! strategy and not to chance.
+//! one comparison, plan the same writes for the same nodes at the same times, so that differences are due to the
+//! strategy and not to chance. Only node failures move a write to another node.
 //!
 //! Arrivals follow a Poisson process, which models many independent clients. Given that n arrivals fall into a span,
 //! their times are n independent uniform samples of it, sorted. Generating them that way gives exactly the requested
-//! number of writes and a known length, and uses only integers, which are the same on every machine. Evenly spaced
-//! arrivals are also available, but a period that divides the gossip interval samples only a few of its phases.
+//! number of writes and a known length, and uses only integers, which are the same on every machine.
+//!
+//! Evenly spaced arrivals are also available. If their period divides the gossip interval, though, the writes always
+//! fall at the same few moments between two rounds, which biases the measured times.
 //!
 //! Invariant: the same parameters give the same load. It may differ between versions of the program, because the
 //! generator is `fastrand`'s.
@@ -50,7 +52,7 @@ pub struct Workload {
     pub seed: u64,
 }
 
-/// One write of the load.
+/// One write of the load. The reads of a mixed workload use this type too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlannedWrite {
     /// Its number in the order of issue, from 0.
@@ -89,7 +91,7 @@ impl Workload {
             .collect()
     }
 
-    /// Returns the value of write `index`: its number, followed by incompressible random bytes.
+    /// Returns the value of write `index`: its number, followed by random printable characters.
     pub fn value(&self, index: usize) -> Vec<u8> {
         crate::server::rpc::probe::value(self.seed, index, self.value_bytes)
     }

@@ -1,6 +1,6 @@
 //! `compare --attach`: measures a cluster that is already running.
 //!
-//! This process talks to one member, the *coordinator*, which only forwards commands to the others and provides the
+//! This process talks to one member, the *coordinator*, which forwards its commands to the others and provides the
 //! reference clock. The *peers* are all members that answer, the coordinator included. They issue the load themselves,
 //! on *probe keys* that exist only for the measurement; `server::measure` is their side.
 //!
@@ -115,7 +115,7 @@ pub(crate) enum Update<'a> {
 /// A comparison on a running cluster.
 pub(crate) struct Attached<'a> {
     pub(crate) coordinator: NodeId,
-    /// The workload; its links, interval and fanout are replaced with the cluster's.
+    /// The workload. Its mode, strategy, links, interval and fan-out are replaced with the cluster's.
     pub(crate) config: &'a CompareConfig,
     /// The parameters to vary. For an empty list, the cluster keeps its own setting.
     pub(crate) axes: &'a Axes,
@@ -278,7 +278,7 @@ impl Attached<'_> {
         Ok(())
     }
 
-    /// Reports the unreachable members. Refuses a comparison that switches modes, unless they are a minority.
+    /// Reports the unreachable members. If the comparison switches modes, fails unless they are a minority.
     fn announce_absent<R: MemberRpc>(
         &self,
         session: &Session<'_, R>,
@@ -381,7 +381,7 @@ impl Attached<'_> {
         }
         let disks = Disks::read(session).await?.since(&disks_at_start);
         measurements.notes.extend(disks.describe(&session.names()));
-        // Only the check for a reader above can skip every point.
+        // There are no runs only if the loop skipped every point for lack of a reader.
         if measurements.runs.is_empty() {
             return Err(AttachError::Refused(
                 "no peer has the role that --read-at names".to_owned(),
@@ -405,16 +405,16 @@ impl Attached<'_> {
         // `OpenHidden` keeps the probe keys out of clients' sight, but older nodes do not know that command.
         let open =
             if session.reports_dots() { Command::OpenHidden(terms) } else { Command::Open(terms) };
-        // The coordinator goes first, because it refuses session settings that a peer of an older release cannot
-        // decode.
+        // Open the session at the coordinator first. If the cluster's wire level is too low for `terms`, the
+        // coordinator refuses them, and they never reach an older peer that could not decode them.
         for peers in [&[COORDINATOR], &session.live_peers()[1..]] {
             session.request(peers, |_| open.clone()).await?;
         }
         Ok(())
     }
 
-    /// Measures one run while it watches for peers that drop out. Fails if most peers drop out, if an expected failure
-    /// does not happen, or if a peer's mode and epoch no longer equal `mode_and_epoch`.
+    /// Measures one run while it monitors the peers for dropouts. Fails if more than half of the members have dropped
+    /// out, if an expected failure does not happen, or if a peer's mode and epoch no longer equal `mode_and_epoch`.
     async fn run_once<R: MemberRpc>(
         &self,
         runner: &Runner<'_, R>,
@@ -487,8 +487,8 @@ impl Attached<'_> {
             interval: self.axes.intervals.first().map(|_| point.config.interval),
             fanout: self.axes.fanouts.first().and(point.config.fanout),
             overlay: has_overlay.then(|| point.overlay(session.ids().into())),
-            // With `--consistency majority`, a write waits for copies on half of the replicas, which with the writer's
-            // own make a majority.
+            // With `--consistency majority`, a write waits for copies on half of the replicas, rounded down. With the
+            // writer's own copy, that is a majority.
             copies: point
                 .conditions
                 .guarantee

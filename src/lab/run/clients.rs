@@ -74,8 +74,8 @@ impl<B: Testbed> Clients<'_, B> {
             if nodes.iter().any(|node| outages.stays_up(*node)) {
                 nodes.retain(|node| outages.stays_up(*node));
             }
-            // Appends have one writer, so they all make the same choice. The complement gives this choice another seed
-            // than the client's choice of a reader.
+            // All appends come from one writer, so they must all pick the same node. The seed is `!client`, because
+            // `client` itself seeds the choice of the node to read at, and the two choices must be independent.
             let client = if self.is_append_workload() { 0 } else { operation.index };
             PlannedWrite {
                 node: self.rng(!client).choice(nodes).unwrap_or(operation.node),
@@ -171,7 +171,7 @@ impl<B: Testbed> Clients<'_, B> {
         };
         let replicas = &placement.shards.get(usize::from(written.shard.0))?.replicas;
         if point.conditions.guarantee == Some(Guarantee::Majority) && replicas.len() > 1 {
-            // With the writer's own copy, half of the replicas make a majority.
+            // The writer's own copy and `replicas.len() / 2` others are a majority.
             testbed.wait_copies(write.node, written, replicas.len() / 2, replicas).await;
         }
         let acked = run_state.elapsed(testbed.now());

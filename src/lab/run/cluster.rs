@@ -1,9 +1,10 @@
 //! Real nodes for a run of `compare`: a whole cluster in this process, over real QUIC links on the loopback interface.
 //! A network profile adds latency, loss and partitions to those links.
 //!
-//! All nodes share one clock, so instants at different nodes can be compared. They also share the machine's cores and
-//! one executor thread: what is measured at small scale is the protocol and the stack under it, and at large scale also
-//! the wait for CPU time. The report shows how late the writes were issued, which tells when the machine was the limit.
+//! All nodes share one clock, so instants at different nodes can be compared. They also share one QUIC thread and one
+//! executor, which has a single thread under `quorumor compare`. At small scale a run thus measures the protocol and
+//! the stack under it, and at large scale also the wait for CPU time. The report shows how late the writes were issued,
+//! which tells when the machine was the limit.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -140,7 +141,7 @@ struct RealTestbed<'a> {
     /// The silenced nodes, which still run but are cut off from the network. Each has its traffic counters from the
     /// moment that it was silenced.
     silent: Mutex<BTreeMap<usize, (Node, Sent)>>,
-    /// The node that has number 0 in the profile. It swaps numbers with the testbed's node 0.
+    /// The testbed node that plays the profile's node 0. Testbed node 0 takes its number in the profile.
     profile_node_zero: Mutex<usize>,
     /// Holds the data directories. Nodes have them only if one joins or returns after the load.
     folder: Option<TempDir>,
@@ -210,6 +211,7 @@ impl<'a> RealTestbed<'a> {
         node_config.storage =
             self.folder.as_ref().map(|it| StorageConfig::new(it.path().join(&node_config.name)));
         let options = StartOptions {
+            // This is the zero of the node's clock, not the epoch of a mode.
             epoch: Some(self.clock_zero),
             clock: *clock,
             layout,

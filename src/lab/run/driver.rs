@@ -58,8 +58,8 @@ pub(in crate::lab) async fn measure(
 
     let first_shard = &placement.shards[0];
     let first_primary = first_shard.primary(testbed).unwrap_or(first_shard.replicas[0]);
-    // Profiles, charts and exports call the first primary node 0. A swap is its own inverse, so this list converts
-    // between their numbers and the testbed's in both directions.
+    // In profiles, charts and exports, node 0 is the primary at the start of the load, if there is one. A swap is its
+    // own inverse, so this list converts between their numbers and the testbed's in both directions.
     let mut profile_numbers: Vec<_> = (0..testbed.size()).collect();
     profile_numbers.swap(0, first_primary);
     let down = nodes_down(point, run_state, &placement);
@@ -95,7 +95,7 @@ pub(in crate::lab) async fn measure(
         routes: collect_routes(testbed, &placement),
         ..Observed::default()
     };
-    // `failing_node_has_clients` means that a node served clients until it failed, so some writes may exist only there.
+    // A node that serves clients until it fails may be left with writes that no other node holds.
     let stranded = point
         .failing_node_has_clients
         .then(|| drop_stranded_writes(testbed, point, run_state, &placement, &outages));
@@ -108,8 +108,8 @@ pub(in crate::lab) async fn measure(
         observed.reads =
             answered_reads.iter().map(|read| check_staleness(read, run_state)).collect();
     } else if point.conditions.joiner.is_none() && (point.is_strong() || point.layout().is_some()) {
-        // Staleness needs real reads here. Linearizable and forwarded reads cost messages, so they come after the load
-        // and do not count towards its cost.
+        // In strong mode and with shards, the arrival times do not show which reads would be stale, so make real reads.
+        // They come after the load, so that their messages do not count towards its cost.
         observed.reads = clients.probe_stale_reads().await;
     }
 
@@ -156,8 +156,8 @@ async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement
     let placement = match poll_until(testbed, FORMING_TIME_MAX, settled).await {
         Some(placement) => placement,
         None if point.layout().is_some() => return Err(RunError::NotFormed),
-        // A simulated run of an unpartitioned cluster cannot fail. Go on, and its verdict will say that nothing was
-        // acknowledged.
+        // The public `simulated::measure` cannot return an error. Go on, and the run's verdict will show if writes were
+        // not acknowledged.
         None if point.config.simulate => Placement::unsharded(testbed),
         None => return Err(MeasureError::NotOpened.into()),
     };
@@ -389,7 +389,7 @@ fn record_reads(
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
     let served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
     let clients = result.writes + run_state.reads.len();
-    // A "pair" is a client's write and read. A client that makes only one of them counts as a pair too.
+    // The field's name calls a client's write and read a "pair". A client that makes only one of them counts too.
     measures.pairs_available_percent = Some(rounded(100.0 * served as f64 / clients.max(1) as f64));
     // The remaining figures belong to the experiments that are about reads.
     if !point.conditions.counts_reads() {
@@ -401,7 +401,7 @@ fn record_reads(
     if result.writes == 0 {
         (result.messages_per_write, result.bytes_per_write) = (f64::NAN, f64::NAN);
     }
-    // Without failures or cuts, an unanswered read is as bad as an unacknowledged write.
+    // Unless the point expects refusals, an unanswered read is as bad as an unacknowledged write.
     if unanswered > 0 && !point.may_refuse() {
         result.verdict = result.verdict.max(Verdict::Unacknowledged);
     }

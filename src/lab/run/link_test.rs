@@ -371,7 +371,8 @@ impl<R: MemberRpc> LinkTest<'_, R> {
                 index + 1,
                 nearest_first.len()
             ));
-            // A member without a direct link to the hub is measured against the first member that it has a link to.
+            // A member without a direct link to the hub is measured against the first of `nearest_first` that it has a
+            // link to.
             let linked = [&hub]
                 .into_iter()
                 .chain(&nearest_first)

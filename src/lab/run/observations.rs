@@ -19,7 +19,7 @@ pub(in crate::lab) struct RunState {
     /// The run's number, from 0.
     pub(in crate::lab) run: usize,
     pub(in crate::lab) workload: Workload,
-    /// The planned writes. None is issued at a node that `--down` stops.
+    /// The planned writes. None is planned for a node that `--down N` stops.
     pub(in crate::lab) plan: Vec<PlannedWrite>,
     /// The planned reads of a mixed workload.
     pub(in crate::lab) reads: Vec<PlannedWrite>,
@@ -68,7 +68,6 @@ impl RunState {
         }
     }
 
-    /// Records that the load begins.
     pub(in crate::lab) fn begin(&self, now: Time) {
         *self.start.lock() = now;
     }

@@ -51,13 +51,15 @@ impl Outages {
         for fault in &mut faults {
             fault.node = fault.node.map(|number| testbed_numbers[number]);
         }
-        // The profile's node 0 is the first primary, and the first shard's replicas are expected to follow in order.
+        // The profile's node 0 is the first primary. The first shard's replicas are expected to take over from it in
+        // order.
         let mut replicas = [&testbed_numbers[..1], &placement.shards[0].replicas].concat();
         replicas.retain(|node| !down.contains(node));
         Self(Mutex::new(victims(faults, &replicas)))
     }
 
-    /// Whether a node has not failed, and is not expected to.
+    /// Whether no scheduled fault has hit this node or is predicted to. That includes the nodes that are down for the
+    /// whole run, since they have no faults.
     pub(in crate::lab) fn stays_up(&self, node: usize) -> bool {
         self.0.lock().iter().all(|(victim, _)| *victim != node)
     }

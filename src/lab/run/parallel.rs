@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread;
 
-/// The capacity of the result queue, per thread.
+/// Workers block once this many results per thread have not been received. It does not bound the received results that
+/// wait for a slower, earlier job.
 const WAITING_MAX: usize = 64;
 
 /// Runs the jobs `0..count` in parallel, and passes each result to `each` in job order, until `each` returns `Break`.

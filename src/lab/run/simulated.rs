@@ -4,8 +4,8 @@
 //! The driver and its clients are one future, which `measure_point` polls by hand. While every client waits, it steps
 //! the simulated cluster (the `Rig`) until a step wakes a client. So time advances only while every client waits.
 //!
-//! Processing takes no time here, so in eventual mode an acknowledgement is immediate, and what is measured is the
-//! protocol over the links. The same seed gives the same numbers on every machine.
+//! Processing takes no time here, so what is measured is the protocol over the links. A write that needs no other node
+//! is acknowledged at once. The same seed gives the same numbers on every machine.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -75,7 +75,7 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
 /// Creates the simulated cluster for `point`.
 fn build_rig(point: &Point, seed: u64) -> Rig {
     let Point { config, configuration, .. } = point;
-    // The cluster starts in strong mode, and never leaves it (`is_judged`).
+    // The cluster starts in strong mode (`starts`), and stays in it (`is_judged`).
     let strong = StrongSettings { starts: true, voters: point.voters(), is_judged: true };
     let experiment = Experiment {
         nodes: configuration.nodes,
@@ -98,8 +98,8 @@ fn build_rig(point: &Point, seed: u64) -> Rig {
         clock: point.clock,
         layout: point.layout(),
         overlay: point.overlay((0..configuration.nodes).map(Rig::id).collect()),
-        // This sends some reads as if they followed the same client's writes, which would distort a measurement of
-        // reads.
+        // The simulator can send every fourth read through the log, as if it followed a write of the same client. That
+        // would distort an experiment that measures reads.
         orders_some_reads: !point.conditions.counts_reads(),
         initial_members: point.initial_nodes(),
         restarts: point.conditions.joiner.is_some(),

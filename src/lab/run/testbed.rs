@@ -9,7 +9,7 @@ use crate::protocol::operation::Answer;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Written;
 
-/// How long a cluster may take to form.
+/// The time limit of each step before the load: forming the cluster, storing a workload's keys, or adding a node.
 pub(in crate::lab) const FORMING_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Why a run could not be made.
@@ -39,17 +39,17 @@ pub(super) fn value_in(answer: Answer) -> Option<Option<Vec<u8>>> {
     }
 }
 
-/// A cluster to run an experiment on, with nodes numbered from 0. Requests return `None` if they are refused, and have
-/// no time limit.
+/// A cluster to run an experiment on, with nodes numbered from 0. Requests return `None` if they are refused. The
+/// testbed adds no time limit to them.
 pub(in crate::lab) trait Testbed: Hosts {
     fn now(&self) -> Time;
 
     async fn sleep_until(&self, at: Time);
 
-    /// Waits until the initial nodes are linked with each other.
+    /// Links the initial nodes with each other, and waits until that is done.
     async fn link(&self) -> Result<(), RunError>;
 
-    /// Starts the network profile's schedule of partitions. Node `first` becomes the profile's node 0.
+    /// Starts the network profile's schedule of partitions. The given node plays the profile's node 0 from now on.
     fn begin(&self, first: usize);
 
     /// `SET`. Returns the write's shard, stamp and dot.

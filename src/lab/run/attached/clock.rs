@@ -91,6 +91,7 @@ mod tests {
         assert_eq!((offset.to_peer(seconds(0)), offset.error()), (seconds(304), seconds(4)));
     }
 
+    /// The peer's clock gains 10 s in 1,000 s. Halfway it is 305 s ahead, so its 805 s are the coordinator's 500 s.
     #[test]
     fn drift_is_interpolated() {
         let (before, after) = (call(0, 300, 0, 0), call(1_000, 310, 0, 0));

@@ -15,7 +15,7 @@ use crate::server::rpc::probe::{Command, Outcome, Syncs};
 /// The beginning of the warning.
 const SLOW_DISK_WARNING: &str = "the disk decides the times";
 
-/// The shortest sync time that causes a warning. A faster sync takes no longer than the rest of a write.
+/// The shortest sync time that causes a warning. A faster sync takes no longer than the other steps of a write.
 const SLOW_SYNC_MS: f64 = 1.0;
 
 /// A strong write waits for the syncs of its own slot and of those before it: 2 to 5 were measured under load.
@@ -24,7 +24,7 @@ const SYNCS_PER_STRONG_WRITE: f64 = 4.0;
 /// With `--durability always`, a write waits for the running sync and for its own.
 const SYNCS_PER_EVENTUAL_WRITE: f64 = 2.0;
 
-/// The number and total time of each live peer's syncs. Empty below wire level 26, where nodes do not report them.
+/// The number and total time of each live peer's syncs. Empty below wire level 26, which added the command for them.
 #[derive(Default)]
 pub(super) struct Disks(ByPeer<Syncs>);
 
@@ -129,6 +129,8 @@ mod tests {
     #[test]
     fn the_disk_is_blamed_only_where_writes_wait_for_it() {
         use Consistency::{Eventual, Strong};
+        // The median peer of `slow` syncs in 22 ms. Four such syncs are half of 176 ms, the longest strong write that
+        // is blamed on the disk. Two are half of 88 ms, the limit for an eventual write with `--durability always`.
         let slow = [30_000, 200, 22_000];
         for (mode, is_always, micros, ack_ms, sync_ms, is_blamed) in [
             (Strong, false, slow, 113.0, Some(22.0), true),

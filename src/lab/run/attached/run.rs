@@ -107,8 +107,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         let read_window = (2 * convergence_p90.unwrap_or(self.point.config.interval))
             .min(self.point.config.deadline);
         let (point, read_at) = (self.point, self.point.conditions.read_at);
-        // An unpartitioned cluster in eventual mode needs no read phase, because the arrival times already show which
-        // reads would be stale. A run in which the user makes a node fail has none either.
+        // Without `--read-at`, an unpartitioned cluster in eventual mode needs no read phase, because the arrival times
+        // already show which reads would be stale. A run in which the user makes a node fail never has one.
         let needs_reads = (point.is_strong() || self.layout.is_some() || read_at.is_some())
             && !point.failing_node_has_clients;
         let (mut read_phase, mut read_phase_steps) = (Phase::default(), Vec::new());
@@ -127,8 +127,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         let copies = replicas as f64 / shards as f64;
         let (costs, mut reads) = (load.costs, read_phase.reads_after_ack());
         if point.is_strong() && read_at != Some(ReadAt::Local) {
-            // A read that began within the clock error of the acknowledgement may really have overlapped the write. It
-            // may then miss the write without breaking linearizability, so it is left out.
+            // A read that began within the clock error of the acknowledgement may really have overlapped the write. If
+            // it missed the write, that need not break linearizability, so such a miss is left out.
             reads.retain(|read| !read.stale || read.after > clock_error);
         }
         // The reported cluster size excludes peers that have dropped out, unless their failure is the experiment.
@@ -150,8 +150,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         Ok(run)
     }
 
-    /// Plans the run's writes on the `live_peers` peers. Also returns each write as a step, with the peer that issues
-    /// it.
+    /// Plans the run's writes at the live peers. Also returns each write as a step, with the peer that issues it.
     fn plan_writes(
         &self,
         live_peers: &[usize],
@@ -297,8 +296,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         recorder.combine(&layout.ids().map(evaluate).collect::<Vec<_>>())
     }
 
-    /// Plans the read phase. It repeats the first `writes` of the load on fresh keys, each followed by reads at other
-    /// peers.
+    /// Plans the read phase. It repeats the first `READ_KEYS` of the load's `writes` on fresh keys. Each is followed by
+    /// reads, at peers other than the writer if any are eligible.
     ///
     /// A reader cannot wait for the real acknowledgement, because a signal from the writer is no faster than the write.
     /// So the write is expected to take as long as it did in the `load` phase, and each read is scheduled up to
@@ -394,8 +393,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         let offsets_before = std::mem::replace(offsets, session.measure_clock_offsets().await?);
         let clock_error =
             to_coordinator_times(&mut records, &mut arrivals, &offsets_before, offsets, start);
-        // Count conflicts by stamp only if `await_dots` has not counted them by key and stamp, which is exact across
-        // shards.
+        // `await_dots` counts the conflicts by key and stamp. If it did not run, count them by stamp alone. That can be
+        // too low, because stamps are not unique across shards.
         let losers: BTreeSet<_> = records.values().flat_map(|it| &it.losers).collect();
         let conflicts = arrivals.conflicts.unwrap_or(losers.len()) as u64;
         let costs = Costs { messages, bytes, conflicts, seconds };
@@ -506,7 +505,8 @@ impl<R: MemberRpc> Runner<'_, R> {
 }
 
 /// Converts the peers' times to the coordinator's clock, counted from `start`. `earlier` and `later` are the offsets
-/// before and after the phase. Returns the sum of the two largest errors, which bounds that between any two peers.
+/// before and after the phase. Returns the sum of the two largest errors of an offset, which bounds the error of a time
+/// difference between any two peers.
 fn to_coordinator_times(
     records: &mut ByPeer<Records>,
     arrivals: &mut Arrivals,

@@ -82,7 +82,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         let silent = std::mem::take(&mut *session.dropped_out.lock());
         session.absent = silent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();
         session.absent.reverse();
-        // A coordinator of release 0.6.0 refuses this request, and the level then stays 0.
+        // A coordinator from before wire level 26 does not know this command, and the level then stays 0.
         let answer = session
             .send(&[COORDINATOR], |_| Command::Level)
             .await
@@ -121,7 +121,8 @@ impl<'a, R: MemberRpc> Session<'a, R> {
     async fn find_absent_with_other_link(&self) -> Result<Option<(&str, &str)>, AttachError> {
         let snapshots = self.snapshots(&self.live_peers()).await?;
         Ok(self.absent.iter().find_map(|(id, name)| {
-            // `Snapshot::sent` has an entry for each link. The coordinator comes first, so it is found if it has one.
+            // `Snapshot::sent` has an entry for each link. The coordinator's snapshot comes first, so `find` returns
+            // another peer only if the coordinator has no link to the member.
             let has_link =
                 |snapshot: &Snapshot| snapshot.sent.iter().any(|(linked, _)| linked == id);
             let (peer, _) = snapshots.iter().find(|(_, snapshot)| has_link(snapshot))?;
@@ -273,8 +274,10 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         Ok(offsets)
     }
 
-    /// Renews the leases until a call through the coordinator fails. Peers that have dropped out are included, so that
-    /// a peer that restarts does not undo the session in the middle of a run.
+    /// Renews the leases until a call through the coordinator fails.
+    ///
+    /// Peers that have dropped out are included, because a peer that restarts resumes its lease. If that lease expired,
+    /// the peer could undo the session in the middle of a run.
     pub(super) async fn keep_alive(&self) -> Result<(), AttachError> {
         let all: Vec<_> = (0..self.peers.len()).collect();
         loop {
@@ -367,6 +370,8 @@ mod tests {
         session.map(|it| it.absent().len()).map_err(|error| error.to_string())
     }
 
+    /// Member 2 is left out if it never links. It is not if it returns within `ABSENT_TIMEOUT`, or if member 1 reaches
+    /// it and the coordinator does within `RELINK_TIMEOUT`. If only member 1 ever reaches it, the switch is refused.
     #[test]
     fn a_switch_leaves_out_only_a_member_that_nobody_reaches_for_a_while() {
         let (always, never) = (Duration::ZERO, Duration::MAX);

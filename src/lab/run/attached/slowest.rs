@@ -14,7 +14,7 @@ const SAMPLES_PER_LINK_MAX: usize = 1_000;
 const CLEAR_FACTOR: f64 = 1.5;
 const CLEAR_MARGIN: Duration = Duration::from_millis(1);
 
-/// The times from a write's issue to its arrival, by (writer, receiver), over the runs of one configuration.
+/// The times from a write's issue to its arrival, by (writer, receiver), over the runs of one point.
 #[derive(Default)]
 pub(super) struct Delays(BTreeMap<(usize, usize), Vec<Duration>>);
 

@@ -1,7 +1,8 @@
-//! Watches which peers drop out of a run of `compare --attach`, and how soon they catch up after they return.
+//! Monitors which peers drop out of a run of `compare --attach`, and how soon they catch up after they return.
 //!
-//! It polls the *coordinator*, the member through which the measurement runs. A peer has dropped out when the
-//! coordinator has no link to it. It has caught up when it holds every write that the other peers held at its return.
+//! It polls the *coordinator*, the member through which the measurement runs. Here a peer counts as dropped out as soon
+//! as the coordinator has no link to it, even if the `Session` has not noticed yet. It has caught up when it holds
+//! every write that the other peers held at its return.
 
 use std::time::{Duration, Instant};
 
@@ -16,8 +17,8 @@ use crate::protocol::operation::Mode;
 use crate::protocol::version::VersionVector;
 use crate::server::rpc::member::Snapshot;
 
-/// The poll interval while no peer is absent or catching up. It can be long, because a silent peer loses its link only
-/// after about 2 s.
+/// The poll interval while no peer is unlinked or catching up. It can be long, because a silent peer loses its link
+/// only after about 2 s.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Records the dropouts of one run.

@@ -174,7 +174,7 @@ fn a_member_that_drops_out_is_named_and_no_other() {
         assert!(report.contains("Not measured: m4 dropped out."), "{report}");
         assert_eq!(report.matches("Not measured").count(), 1, "{report}");
     }
-    // The fastest member becomes the hub. If it leaves, the whole test fails.
+    // The fastest member becomes the hub, against which the others are measured. If it leaves, the whole test fails.
     let slow = Machine { mbit: 10.0, ..WIRED };
     let error =
         Lan::new(3, &[slow, slow, leaving(1e3, 4)]).run_link_test().unwrap_err().to_string();

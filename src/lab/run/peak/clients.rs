@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use crate::lab::plan::peak::Pipeline;
 
-/// A node that does not reply for this long has failed, because a running node refuses a held request after 5 s.
+/// A node that does not reply for this long counts as failed. It is well above the 5 s after which a node without a
+/// quorum refuses a held request.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One client thread's connections to each node, by node number. A node's connections are used in turn.
@@ -165,6 +166,8 @@ mod tests {
         run(client)
     }
 
+    /// Two pipelines of three requests get five good replies, and then `last`. The value in the second reply looks like
+    /// an error line, so it must be skipped by its length.
     #[test]
     fn requests_count_only_if_all_succeed() {
         let mut pipeline = Pipeline::default();

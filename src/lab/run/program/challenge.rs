@@ -1,5 +1,5 @@
-//! The clients of `compare --challenge`, which grades a user's program on a Gossip Glomers exercise. They act as the
-//! clients of Maelstrom, that exercise's own test harness, do.
+//! The clients of `compare --challenge`, which grades a user's program on a Gossip Glomers exercise. They behave like
+//! the clients of Maelstrom, the exercises' own test harness.
 //!
 //! Each node has one client, which makes one operation at a time: it broadcasts a new value, or reads all values that
 //! the node has. There is no extra polling. After the load and a pause, a final read at each node shows which values

@@ -1,8 +1,8 @@
 //! The clients of `compare --program`, which measures a user's own node program. They send each planned write to a node
 //! as a `broadcast`, and poll every node with `read` to learn when the write arrives there.
 //!
-//! The load pauses while a node is overloaded, and resumes slowly. Otherwise a program that resends after a timeout
-//! adds to its own backlog, and never recovers.
+//! The load pauses while a node is overloaded, and resumes slowly. Without that, a program that resends after a timeout
+//! would send ever more as it fell behind, and would never recover.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// A node is overloaded if it keeps a read waiting this long.
 const READ_WAIT_MAX: Duration = Duration::from_millis(100);
-/// A node that has printed nothing for this long is blocked and not overloaded, so the load does not wait for it.
+/// A node that has printed nothing for this long is stuck rather than busy, so the load does not wait for it.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The minimum gap between two writes doubles after each overload pause, within these bounds, and shrinks with each
@@ -91,6 +91,7 @@ impl<'a> Clients<'a> {
     ) -> Result<Run, Failure> {
         let (nodes, graph) = (point.configuration.nodes, point.graph());
         let mut plan = point.config.workload(nodes, run_index).plan();
+        // A broadcast value is never overwritten, so each write is recorded under a key of its own.
         plan.iter_mut().for_each(|write| write.key = write.index);
         let timeout = point.config.deadline.max(TIMEOUT_MIN);
         let mut clients = Self {
@@ -169,8 +170,8 @@ impl<'a> Clients<'a> {
         Ok(())
     }
 
-    /// Whether a read that was already overdue at `time` is still unanswered, at a node that is not blocked. Reads that
-    /// became overdue later do not count, so every pause ends.
+    /// Whether a read that was already overdue at `time` is still unanswered, at a node that is not stuck. Reads that
+    /// became overdue later do not count, or a steady stream of slow reads could pause the load for ever.
     fn was_overloaded_at(&self, time: Duration) -> bool {
         let mut overdue =
             self.requests.pending().take_while(|request| request.sent + READ_WAIT_MAX < time);

@@ -1,8 +1,8 @@
 //! Validates a line of a node's output as Maelstrom, the test harness of Gossip Glomers, does. Maelstrom stops reading
 //! a node at the first line that it rejects.
 //!
-//! The rules are those of `parse-msg` in its `process.clj`, and of `Message` and `validate-msg` in its `net.clj`.
-//! `compare --program` tolerates these flaws, but they fail a `compare --challenge`.
+//! The rules are those of `parse-msg` in its `process.clj`, and of `Message` and `validate-msg` in its `net.clj`. Each
+//! flaw fails a `compare --challenge`. `compare --program` tolerates some of them, such as an empty line.
 
 use std::collections::BTreeMap;
 

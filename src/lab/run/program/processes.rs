@@ -73,7 +73,7 @@ struct Process {
 }
 
 impl Processes {
-    /// Runs `command` in a shell, once for each node. A line of `line_bytes_max` bytes is a failure.
+    /// Runs `command` in a shell, once for each node. A node fails if a line of its output reaches `line_bytes_max`.
     pub(super) fn start(command: &str, nodes: usize, line_bytes_max: usize) -> io::Result<Self> {
         let (group, mut all) = (ProcessGroup::new()?, Vec::new());
         let (mut lines, mut logs) = (OutputStreams::new(), OutputStreams::new());

@@ -34,7 +34,8 @@ pub(super) struct Requests<'a, T> {
     pending: BTreeMap<u64, Request<T>>,
     /// The kinds of request that some node has answered.
     answered: BTreeSet<&'static str>,
-    /// The wrong addresses and numbers in replies, with the latest for each kind of request. They fail a challenge.
+    /// For each kind of request, the latest complaint about a reply with a wrong address or a number that is no
+    /// integer. Any entry fails a challenge.
     pub(super) errors: BTreeMap<&'static str, String>,
     /// Likewise the unknown or missing fields in replies, which a challenge only warns of.
     pub(super) warnings: BTreeMap<&'static str, String>,
