@@ -6,12 +6,12 @@
 //!
 //! - **Each node watches a neighbour.** SWIM probes at random, so a dead node may stay unprobed for several periods,
 //!   and a short period costs traffic. So each node also pings the next id in a ring, whenever that neighbour has been
-//!   silent for `WATCH_AFTER`. Some node then notices a failure within that time, at any cluster size, for one small
-//!   ping.
+//!   silent for `WATCH_AFTER`. At any cluster size, some node then pings a dead node within that time, and a live
+//!   neighbour costs only one small ping and its reply.
 //! - **Each node verifies a suspicion itself**, wherever it came from. It pings the suspect on its own link every
 //!   `PING_INTERVAL` until something arrives. A peer is [`PeerState::Down`] only if it was silent for `CONFIRM_AFTER`
-//!   here *and* SWIM considers it dead, or suspected without a refutation. So packet loss, rumours or a bad link alone
-//!   never mark a peer as down.
+//!   here *and* SWIM agrees: SWIM considers it dead, suspects it without a refutation, or does not know it. So a
+//!   rumour alone does not mark a peer as down. Nor does a bad link, as long as other nodes reach the peer.
 //! - **A ping carries the suspected incarnation.** The reply refutes it with a greater incarnation, which gossip
 //!   spreads to nodes that cannot reach the peer.
 //! - **Any frame is a sign of life** ([`MembershipInput::Heard`]), not only SWIM's.
@@ -23,13 +23,13 @@
 //! A node's SWIM identity is its id and a *renewal* number, which rises when the node restarts or was declared dead.
 //! Within one identity, SWIM's *incarnation* number rises each time that the node refutes a suspicion.
 //!
-//! There are two kinds of time. Parameters named `now` are the caller's real time, which also dates the reported
-//! states. All timeouts use `Membership::local_now`, which omits the time in which this node did not run.
+//! There are two kinds of time. In this file, parameters named `now` are the caller's real time, which also dates the
+//! reported states. All timeouts use `Membership::local_now`, which omits the time in which this node did not run.
 //!
-//! Invariants: a datagram can change only the SWIM state of a third node, and only under an identity that the third
-//! node has sent us itself. So a lying peer can trigger pings, but cannot mark a node as down, invent members or take
-//! over an identity. All maps hold only nodes that were linked, at most `PEERS_MAX`. The same inputs give the same
-//! outputs.
+//! Invariants: what a datagram says about a third node changes only that node's state in SWIM, and only if it names an
+//! identity that the node has sent us itself. So a lying peer can trigger pings, but cannot mark a node that answers us
+//! as down, invent members or take over an identity. All maps hold only nodes that were linked, at most `PEERS_MAX`.
+//! The same inputs give the same outputs.
 //!
 //! Out of scope: which nodes belong to the cluster (see the roster), and nodes without links.
 
@@ -58,7 +58,7 @@ pub use crate::protocol::membership::peer::PeerState;
 const PEERS_MAX: usize = 1024;
 /// The watched neighbour is pinged after this much silence.
 const WATCH_AFTER: Duration = Duration::from_millis(700);
-/// How often a silent peer is pinged: four round trips within a site, and one across a continent.
+/// How often a silent peer is pinged. It is about one round trip across a continent.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 /// A peer is suspected if it stays silent for this long after the first ping. By then four pings went unanswered on a
 /// short link, or two at a round trip of 200 ms.
@@ -109,7 +109,7 @@ pub enum MembershipInput<'a> {
 pub enum MembershipEvent {
     /// The peer currently does not answer this node.
     Suspected(NodeId),
-    /// The peer answers no node, so callers should stop waiting for it.
+    /// The peer answers neither this node nor, as far as SWIM knows, any other. Callers should stop waiting for it.
     Down(NodeId),
     /// The peer is reachable, for the first time or again.
     Alive(NodeId),
@@ -139,7 +139,8 @@ pub struct MembershipCounters {
     pub suspected: u64,
     /// Times that a peer was declared down.
     pub downs: u64,
-    /// Times that other nodes declared this node dead, so that it took a new renewal number.
+    /// Times that this node took a new renewal number, because peers had declared it dead or knew it under a greater
+    /// one.
     pub renewals: u64,
     /// Times that this node woke up late, as when its process was stopped or starved.
     pub late: u64,
@@ -162,8 +163,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Creates the detector of node `me`. `renewal` identifies this run of the node, and should be greater than in
-    /// earlier runs: for example the milliseconds since 1970. If peers know a greater one, it is raised.
+    /// Creates the detector of node `me`. `renewal` should be greater than at each earlier start of the node: for
+    /// example the milliseconds since 1970. If peers know a greater one, it is raised.
     pub fn new(me: NodeId, renewal: u64, seed: u64, now: Time) -> Self {
         Self {
             me,
@@ -227,7 +228,7 @@ impl Membership {
         self.swim.set_slack(greatest, self.local_now);
     }
 
-    /// Returns each peer that was linked in this run, with its state and the time at which that state began.
+    /// Returns each remembered peer that has had a link, with its state and the time at which that state began.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, PeerState, Time)> {
         self.peers.iter().map(|(node, peer)| (*node, peer.state, peer.since))
     }
@@ -346,7 +347,7 @@ impl Membership {
     }
 
     /// Raises this node's renewal number above `theirs`, under which a peer knows this node. That is needed if this
-    /// machine's clock was set back between two runs.
+    /// machine's clock was set back between two starts of the node.
     fn raise_renewal_above(&mut self, theirs: u64) {
         let ours = self.swim.incarnation().renewal;
         if theirs > ours && theirs - ours <= RENEWAL_JUMP_MAX {
@@ -445,7 +446,8 @@ impl Membership {
             .map(|(node, _)| *node)
     }
 
-    /// Copies SWIM's current view of each peer, and starts pinging the peers that it suspects.
+    /// Copies SWIM's current view of each peer, and starts pinging the linked peers that SWIM now suspects or considers
+    /// dead.
     fn sync_from_swim(&mut self) {
         if !self.swim.take_changed() {
             return;

@@ -20,13 +20,14 @@ const LATENESS_MAX: Duration = Duration::from_millis(100);
 const GRACE: Duration = Duration::from_millis(100);
 /// The maximum strain, as in Lifeguard. Each point of strain extends a timeout by its normal length.
 const STRAIN_MAX: u32 = 7;
-/// This much lateness adds one point of strain, and this much time without lateness removes one.
+/// A late wake-up adds one point of strain, and one more for each step of its lateness. A step without lateness removes
+/// one.
 const STRAIN_STEP: Duration = Duration::from_secs(1);
 
 /// With more links than this, the clock runs slower while there are signs of overload. Every node pings every suspect,
 /// so in a large cluster the traffic from a few false suspicions causes further ones.
 const FULL_SPEED_LINKS_MAX: usize = 50;
-/// This many peers that are silent at once are a sign of overload, as is a late wake-up.
+/// This many peers that are silent at once are a sign of overload, as is any strain.
 const SILENT_PEERS_MAX: usize = 4;
 /// How many times slower the clock runs during overload.
 const SLOWDOWN: u32 = 8;

@@ -18,8 +18,9 @@ use crate::protocol::model::time::Time;
 
 /// How much longer a node that receives nothing waits before it declares a peer down. It then tolerates a stall of 2 s.
 const TIMEOUT_EXTENSION: Duration = Duration::from_millis(1_500);
-/// A roll call begins only if no peer has sent anything for this long. A packet that was in flight when the link failed
-/// does not delay the roll call.
+/// A roll call begins only if no peer has sent anything for this long, and one has been silent for `SUSPECT_AFTER`.
+/// This time is the shorter of the two, so that a packet that was still in flight when the link failed does not delay
+/// the roll call.
 const ROLL_CALL_AFTER: Duration = Duration::from_millis(300);
 /// The most peers that a roll call pings, besides the silent ones.
 const ROLL_CALL_PEERS_MAX: usize = 8;

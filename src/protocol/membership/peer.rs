@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::wire::Incarnation;
 use crate::protocol::model::time::Time;
 
-/// Without a link, the grace period is this many times the slack, because reconnecting takes several round trips.
+/// Without a link, this many times the slack is excused as silence, because reconnecting takes several round trips.
 const RECONNECT_SLACK_FACTOR: u32 = 3;
 
 /// Whether a peer answers.
@@ -20,7 +20,7 @@ pub enum PeerState {
     Up,
     /// The peer has not answered for a short time, or has no link. Other nodes may still reach it.
     Suspected,
-    /// The peer answers neither this node nor any other.
+    /// The peer answers neither this node nor, as far as SWIM knows, any other.
     Down,
 }
 
@@ -39,8 +39,8 @@ impl SwimView {
     }
 }
 
-/// One peer, as this node sees it. All times except `since` are on the failure detector's local clock, which omits the
-/// time in which this node did not run.
+/// One peer, as this node sees it. All times except `state_since` are on the failure detector's local clock, which
+/// omits the time in which this node did not run.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) linked: bool,
@@ -133,14 +133,14 @@ impl Peer {
         }
     }
 
-    /// Changes the slack. A lower slack does not apply to time that has already passed, so the start of the silence
-    /// moves forward by the difference.
+    /// Changes the slack. If it shrinks, silence that was excused so far would suddenly count against the peer. To
+    /// prevent that, the start of the silence moves later by the difference.
     pub(super) fn set_slack(&mut self, now: Time, slack: Duration) {
         let reduction = std::mem::replace(&mut self.slack, slack).saturating_sub(slack);
         self.silent_since = self.silent_since.map(|since| (since + reduction).min(now));
     }
 
-    /// Returns how long pings have gone unanswered, beyond the grace period.
+    /// Returns how long pings have gone unanswered, beyond the excused silence.
     pub(super) fn silent_for(&self, now: Time) -> Duration {
         self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.grace_period()))
     }
@@ -204,7 +204,7 @@ impl Peer {
         }
     }
 
-    /// Sets the state. Returns whether it changed.
+    /// Sets the state, and returns whether it changed. Here `now` is on the caller's clock.
     pub(super) fn set_state(&mut self, state: PeerState, now: Time) -> bool {
         if self.state == state {
             return false;

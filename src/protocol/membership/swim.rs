@@ -5,7 +5,8 @@
 //! interval, so an idle cluster sends no gossip.
 //!
 //! A member's identity has a *renewal* number, which rises when it restarts or rejoins after being declared down.
-//! Within one identity, its *incarnation* rises each time that it refutes a suspicion.
+//! Within one identity, its *incarnation* rises each time that it refutes a suspicion. That is SWIM's term, and has
+//! nothing to do with a writer's origin.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,15 +21,16 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
 /// How often SWIM probes a random member. The failure detector's own pings, from each node to one neighbour, notice a
-/// failure sooner. SWIM's probes also detect that a member and the node that pings it have both failed, and whether
-/// other nodes reach a member that this node cannot.
+/// failure sooner. SWIM's probes cover two other cases: a member fails together with the node that pings it, or only
+/// other nodes can reach a member.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
-/// The timeout of a direct probe, after which indirect probes are sent. It exceeds the round trip of any link profile.
+/// The timeout of a direct probe, after which indirect probes are sent. It exceeds the round trip of each built-in
+/// profile.
 const PROBE_ROUND_TRIP: Duration = Duration::from_millis(400);
 /// The number of indirect probes, and of members that receive each gossip round.
 const FAN_OUT: NonZeroUsize = NonZeroUsize::new(3).expect("three");
-/// The time after which SWIM by itself declares a suspect down. A suspect that cannot refute in this time reaches no
-/// member.
+/// The time after which SWIM by itself declares a suspect down. It is long enough for a suspect that reaches any member
+/// to refute.
 const SUSPECT_TO_DOWN: Duration = Duration::from_secs(3);
 /// How long a down member is remembered, so that a delayed update does not mark it alive again.
 const REMEMBER_DOWN: Duration = Duration::from_secs(3600);
@@ -177,8 +179,8 @@ impl Swim {
 
     /// Handles a received packet.
     pub(super) fn on_packet(&mut self, packet: &[u8], now: Time) {
-        // A packet that foca rejects changes nothing. It addresses an earlier identity of this node, or is about this
-        // node itself.
+        // foca ignores a packet for an earlier identity of this node. It returns an error for one that makes no sense,
+        // such as an announcement with updates, and that needs no handling.
         let _ = self.foca.handle_data(packet, &mut self.actions);
         self.absorb_actions(now);
     }

@@ -14,6 +14,9 @@
 //! pong  0x21 · renewal · incarnation   the sender's current incarnation
 //! ```
 //!
+//! `by kind` stands for a probe's number and, in an indirect probe, the third member's id and renewal. Kind 9 is not
+//! used. A foca datagram may end before its `count`.
+//!
 //! Invariant: no length in a received datagram is trusted. A datagram with missing or trailing bytes, or with an
 //! unknown value, is rejected as a whole and changes nothing.
 
