@@ -16,6 +16,7 @@ pub(crate) struct SharedBottlenecks {
     medium: Option<LinkState>,
     /// The nodes that use the medium. With `None`, every packet crosses the medium once.
     wireless: Option<Nodes>,
+    /// Each node's receive rate.
     downlink_rates: Ports,
     /// The limiter of each limited downlink, by node number. It is created for the first packet.
     downlinks: BTreeMap<usize, LinkState>,
@@ -35,8 +36,8 @@ impl SharedBottlenecks {
         }
     }
 
-    /// Returns how many times a packet crosses the medium: once for each wireless end. An unknown receiver counts as
-    /// wired.
+    /// Returns how many times a packet crosses the medium: once for each wireless end, or just once if the profile
+    /// names no wireless nodes. An unknown receiver counts as wired.
     pub(crate) fn crossings(&self, from: usize, to: Option<usize>) -> usize {
         let ends = [from].into_iter().chain(to);
         self.wireless.as_ref().map_or(1, |nodes| ends.filter(|node| nodes.contains(*node)).count())

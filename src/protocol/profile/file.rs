@@ -27,7 +27,7 @@ use super::{
 };
 use crate::msgpack;
 
-/// The highest latency. QUIC's default timers do not survive a slower link.
+/// The upper bound of a link's `latency`, `jitter` and `queue`.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 /// The longest time in a partition's schedule. More than a day is assumed to be a typo.
 const SCHEDULE_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -37,7 +37,7 @@ const BANDWIDTH_MIN: u64 = 125;
 const BANDWIDTH_MAX: u64 = 125_000_000_000;
 /// The largest cluster that a profile may name.
 const NODES_MAX: usize = 10_000;
-/// The most tables of one kind, because a link lookup scans them all.
+/// The most tables or entries of one kind, such as `link` or `edges`, because a lookup scans them all.
 const TABLES_MAX: usize = 1_000;
 /// The most entries in all sets of nodes together, with groups expanded. It bounds their memory to about 100 MB.
 const RANGES_MAX: usize = 4_000_000;

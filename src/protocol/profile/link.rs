@@ -190,7 +190,7 @@ impl LinkState {
         rng: &mut fastrand::Rng,
     ) -> Fate {
         let mut wait = Duration::ZERO;
-        // Each limiter has its own clock. A packet that crosses it twice counts as twice as long.
+        // A packet that crosses a limiter twice counts as twice its size.
         for (limiter, limiter_now, crossings) in bottlenecks {
             let Some(limiter) = limiter.filter(|_| crossings > 0) else { continue };
             let fate = limiter.fate(limiter_now, crossings * bytes, rng);

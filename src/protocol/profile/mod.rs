@@ -46,8 +46,8 @@
 //! directions unless `one_way = true`.
 //!
 //! This module only parses text; higher layers read the files. Unknown keys, impossible values and contradictions are
-//! refused with the key, the line and what would have been allowed. Probabilities are percentages in quotes, because a
-//! bare `0.5` reads as a half to one person and as half a percent to the next.
+//! refused with the key or the line, and what would have been allowed. Probabilities are percentages in quotes, because
+//! a bare `0.5` reads as a half to one person and as half a percent to the next.
 //!
 //! Not supported: profiles that include other profiles, and links that change other than by being cut.
 
@@ -216,7 +216,7 @@ impl Profile {
         Self::parse(name, text)
     }
 
-    /// The names of all built-in profiles, mildest first.
+    /// The names of all built-in profiles.
     pub fn builtin_names() -> impl Iterator<Item = &'static str> {
         BUILTIN.iter().map(|(name, _)| *name)
     }

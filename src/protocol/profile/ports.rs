@@ -1,5 +1,5 @@
-//! The total rate at which each node of a network profile sends or receives, over all its links. A *port* is that one
-//! direction of a node's network interface, not a UDP port.
+//! The total rate at which each node of a network profile sends or receives, over all its links. A *port* is a node's
+//! uplink, not a UDP port. `Ports` is named for the send rates, but a second one holds the receive rates.
 
 use std::num::NonZeroU64;
 
