@@ -316,8 +316,8 @@ impl Testbed for RealTestbed<'_> {
         Ok(())
     }
 
-    fn begin(&self, first: usize) {
-        *self.profile_node_zero.lock() = first;
+    fn start_profile(&self, profile_node_zero: usize) {
+        *self.profile_node_zero.lock() = profile_node_zero;
         self.assign_profile_numbers();
         let now = Instant::now();
         self.running_nodes()

@@ -64,14 +64,14 @@ pub(in crate::lab) async fn measure(
     profile_numbers.swap(0, first_primary);
     let down = nodes_down(point, run_state, &placement);
     let outages = Outages::new(point, &profile_numbers, &placement, &down);
-    testbed.begin(first_primary);
+    testbed.start_profile(first_primary);
     down.iter().for_each(|node| testbed.silence(*node, true));
 
     // Apply the load, and wait for convergence. The meter shows whether this machine's CPU limited a real run.
     let traffic = || Traffic::of(testbed.sent(), point.is_strong());
     let cpu_meter = (!point.config.simulate).then(LoadMeter::start);
     let traffic_before = traffic();
-    run_state.begin(testbed.now());
+    run_state.record_load_start(testbed.now());
     let (answered_reads, voters_down) =
         future::zip(clients.apply_load(&outages), outages.apply(testbed, &placement)).await;
     poll_until(testbed, deadline, || replicas_agree(testbed, &placement).then_some(())).await;

@@ -68,7 +68,7 @@ impl RunState {
         }
     }
 
-    pub(in crate::lab) fn begin(&self, now: Time) {
+    pub(in crate::lab) fn record_load_start(&self, now: Time) {
         *self.start.lock() = now;
     }
 

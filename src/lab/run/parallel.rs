@@ -8,7 +8,7 @@ use std::thread;
 
 /// Workers block once this many results per thread have not been received. It does not bound the received results that
 /// wait for a slower, earlier job.
-const WAITING_MAX: usize = 64;
+const CHANNEL_CAPACITY_PER_THREAD: usize = 64;
 
 /// Runs the jobs `0..count` in parallel, and passes each result to `each` in job order, until `each` returns `Break`.
 ///
@@ -21,7 +21,7 @@ pub fn in_order<T: Send>(
 ) {
     let threads = thread::available_parallelism().map_or(2, usize::from);
     let next = AtomicU64::new(0);
-    let (done, results) = mpsc::sync_channel(threads * WAITING_MAX);
+    let (done, results) = mpsc::sync_channel(threads * CHANNEL_CAPACITY_PER_THREAD);
     let work = |done: mpsc::SyncSender<(u64, T)>| loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
         // Sending fails once `each` has returned `Break`.

@@ -276,8 +276,8 @@ impl Testbed for SimulatedTestbed<'_> {
         Ok(())
     }
 
-    fn begin(&self, first: usize) {
-        self.act(first, |rig| rig.begin(first));
+    fn start_profile(&self, profile_node_zero: usize) {
+        self.act(profile_node_zero, |rig| rig.begin(profile_node_zero));
     }
 
     async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {

@@ -50,7 +50,7 @@ pub(in crate::lab) trait Testbed: Hosts {
     async fn link(&self) -> Result<(), RunError>;
 
     /// Starts the network profile's schedule of partitions. The given node plays the profile's node 0 from now on.
-    fn begin(&self, first: usize);
+    fn start_profile(&self, profile_node_zero: usize);
 
     /// `SET`. Returns the write's shard, stamp and dot.
     async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written>;

@@ -21,7 +21,7 @@ pub(super) struct Offset {
 
 impl Offset {
     /// Derives the bounds from the timestamps of one call from the coordinator to the peer.
-    pub(super) fn of(Timing { caller, callee }: Timing) -> Self {
+    pub(super) fn from_timing(Timing { caller, callee }: Timing) -> Self {
         let (request_sent, response_received) = (caller.0.as_secs_f64(), caller.1.as_secs_f64());
         let (request_received, response_sent) = (callee.0.as_secs_f64(), callee.1.as_secs_f64());
         Self {
@@ -75,7 +75,7 @@ mod tests {
     fn call(at: u64, ahead: u64, request_delay: u64, response_delay: u64) -> Offset {
         let arrived = at + request_delay + ahead;
         let caller = (seconds(at), seconds(at + request_delay + 7 + response_delay));
-        Offset::of(Timing { caller, callee: (seconds(arrived), seconds(arrived + 7)) })
+        Offset::from_timing(Timing { caller, callee: (seconds(arrived), seconds(arrived + 7)) })
     }
 
     #[test]

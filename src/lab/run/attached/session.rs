@@ -267,7 +267,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         let mut offsets = ByPeer::new();
         for _ in 0..CLOCK_SAMPLES {
             for (peer, (_, timing)) in self.request_all(|_| Command::Renew).await? {
-                let sample = Offset::of(timing);
+                let sample = Offset::from_timing(timing);
                 offsets.entry(peer).or_insert(sample).narrow(sample);
             }
         }

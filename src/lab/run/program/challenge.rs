@@ -49,7 +49,7 @@ pub(super) async fn run(
     let mut requests =
         Requests::set_up(network, graph.as_ref(), SET_UP_TIME_MAX, "use more cores").await?;
     requests.timeout = OPERATION_TIME_MAX;
-    requests.network.begin(&profile);
+    requests.network.start_load(&profile);
     let mut clients = Clients { requests, history: History::default() };
     clients.apply_load(challenge, fastrand::Rng::with_seed(seed)).await?;
     clients.wait_until(challenge.load + challenge.recovery).await?;

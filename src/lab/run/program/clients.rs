@@ -102,7 +102,7 @@ impl<'a> Clients<'a> {
             paused: Duration::ZERO,
         };
         let meter = LoadMeter::start();
-        clients.requests.network.begin(&point.configuration.profile);
+        clients.requests.network.start_load(&point.configuration.profile);
         clients.apply_load(&plan).await?;
         let (end, cpu_load) = (clients.now(), meter.read());
         let costs = Costs { seconds: end.as_secs_f64(), ..clients.requests.network.costs };
@@ -176,7 +176,7 @@ impl<'a> Clients<'a> {
         let mut overdue =
             self.requests.pending().take_while(|request| request.sent + READ_WAIT_MAX < time);
         overdue.any(|request| {
-            request.kind == "read" && self.requests.network.silence(request.node) < SILENCE_MAX
+            request.kind == "read" && self.requests.network.silent_for(request.node) < SILENCE_MAX
         })
     }
 

@@ -103,7 +103,7 @@ impl<'a> Network<'a> {
     }
 
     /// Starts the profile's schedule, the clock and the counters. Until then, messages arrive at once.
-    pub(super) fn begin(&mut self, profile: &Profile) {
+    pub(super) fn start_load(&mut self, profile: &Profile) {
         self.deliver_due();
         let link =
             |index: usize| LinkState::new(profile.link(index / self.nodes, index % self.nodes));
@@ -123,8 +123,8 @@ impl<'a> Network<'a> {
     }
 
     /// Returns for how long the node has printed no line.
-    pub(super) fn silence(&self, node: usize) -> Duration {
-        self.processes.silence(node)
+    pub(super) fn silent_for(&self, node: usize) -> Duration {
+        self.processes.silent_for(node)
     }
 
     /// Whether the nodes have sent messages to their neighbours only.

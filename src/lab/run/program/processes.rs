@@ -116,7 +116,7 @@ impl Processes {
     }
 
     /// For how long the node has printed no line.
-    pub(super) fn silence(&self, node: usize) -> Duration {
+    pub(super) fn silent_for(&self, node: usize) -> Duration {
         self.all[node].last_line_at.elapsed()
     }
 

@@ -141,7 +141,7 @@ impl<'a, T> Requests<'a, T> {
             format!(
                 "{late}. Reply with in_reply_to and flush the output. If it is only slow, {remedy}"
             )
-        } else if network.silence(node) < *timeout / 2 {
+        } else if network.silent_for(node) < *timeout / 2 {
             format!(
                 "is overloaded: it still sends messages, but {late}. The nodes have sent each other {} messages. \
                  Pass on only what is new, or {remedy}",
