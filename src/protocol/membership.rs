@@ -230,7 +230,7 @@ impl Membership {
 
     /// Returns each remembered peer that has had a link, with its state and the time at which that state began.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, PeerState, Time)> {
-        self.peers.iter().map(|(node, peer)| (*node, peer.state, peer.since))
+        self.peers.iter().map(|(node, peer)| (*node, peer.state, peer.state_since))
     }
 
     /// Returns the current counters.
@@ -492,7 +492,7 @@ impl Membership {
             }
             // An unlinked peer that SWIM reports alive needs no timer until that changes.
             let is_alive_in_swim = peer.swim.is_some_and(|view| view.state == foca::State::Alive);
-            let down_at = since + peer.grace_period() + UNLINKED_AFTER * timeout_factor;
+            let down_at = since + peer.excused_silence() + UNLINKED_AFTER * timeout_factor;
             // Wake first when the silence may start a roll call (see `health`). After that, wake when the peer may be
             // declared down, and then at every ping interval.
             let health_check_at = Some(since + SUSPECT_AFTER).filter(|at| *at > self.local_now);

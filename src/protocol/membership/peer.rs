@@ -51,7 +51,7 @@ pub(super) struct Peer {
     pub(super) renewal: Option<u64>,
     pub(super) state: PeerState,
     /// When the peer entered `state`, on the caller's clock.
-    pub(super) since: Time,
+    pub(super) state_since: Time,
     /// When a packet last arrived from the peer.
     pub(super) last_seen: Time,
     /// When the first unanswered ping was sent, or the link was lost.
@@ -72,14 +72,14 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Creates a peer without a link. `now` is the local time, and `since` the same moment on the caller's clock.
-    pub(super) fn new(now: Time, since: Time) -> Self {
+    /// Creates a peer without a link. `now` is the local time, and `state_since` the same moment on the caller's clock.
+    pub(super) fn new(now: Time, state_since: Time) -> Self {
         Self {
             linked: false,
             reported_up: false,
             renewal: None,
             state: PeerState::Up,
-            since,
+            state_since,
             last_seen: now,
             silent_since: None,
             slack: Duration::ZERO,
@@ -142,11 +142,11 @@ impl Peer {
 
     /// Returns how long pings have gone unanswered, beyond the excused silence.
     pub(super) fn silent_for(&self, now: Time) -> Duration {
-        self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.grace_period()))
+        self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.excused_silence()))
     }
 
     /// Returns how much silence is excused because the link is slow.
-    pub(super) fn grace_period(&self) -> Duration {
+    pub(super) fn excused_silence(&self) -> Duration {
         if self.linked { self.slack } else { RECONNECT_SLACK_FACTOR * self.slack }
     }
 
@@ -209,7 +209,7 @@ impl Peer {
         if self.state == state {
             return false;
         }
-        (self.state, self.since) = (state, now);
+        (self.state, self.state_since) = (state, now);
         true
     }
 }
