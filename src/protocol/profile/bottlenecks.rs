@@ -28,7 +28,7 @@ impl SharedBottlenecks {
     pub(crate) fn of(profile: &Profile) -> Self {
         let queue_wait_max = profile.default.queue;
         Self {
-            medium: profile.medium.map(|rate| LinkState::wire(rate, queue_wait_max)),
+            medium: profile.medium.map(|rate| LinkState::rate_limiter(rate, queue_wait_max)),
             wireless: profile.wireless.clone(),
             downlink_rates: profile.downlinks.clone(),
             downlinks: BTreeMap::new(),
@@ -53,7 +53,9 @@ impl SharedBottlenecks {
         let crossings = self.crossings(from, to);
         let receiver_and_rate = to.and_then(|to| Some((to, self.downlink_rates.rate(to)?)));
         let downlink = receiver_and_rate.map(|(to, rate)| {
-            self.downlinks.entry(to).or_insert_with(|| LinkState::wire(rate, self.queue_wait_max))
+            self.downlinks
+                .entry(to)
+                .or_insert_with(|| LinkState::rate_limiter(rate, self.queue_wait_max))
         });
         [(self.medium.as_mut(), now, crossings), (downlink, now, 1)]
     }

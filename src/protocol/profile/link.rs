@@ -170,7 +170,7 @@ impl LinkState {
 
     /// Creates a rate limiter: a link without latency or loss, which drops a packet that would wait longer than
     /// `queue`.
-    pub(super) fn wire(rate: NonZeroU64, queue: Duration) -> Self {
+    pub(super) fn rate_limiter(rate: NonZeroU64, queue: Duration) -> Self {
         Self::new(Arc::new(Link { bandwidth: Some(rate), queue, ..Link::default() }))
     }
 

@@ -301,7 +301,7 @@ impl Profile {
 
     /// Returns a new rate limiter for all packets that `node` sends, if its send rate is limited.
     pub(crate) fn port(&self, node: usize) -> Option<LinkState> {
-        self.ports.rate(node).map(|rate| LinkState::wire(rate, self.default.queue))
+        self.ports.rate(node).map(|rate| LinkState::rate_limiter(rate, self.default.queue))
     }
 
     /// Returns the highest node number that an edge, link, send rate or partition names.
