@@ -1,8 +1,8 @@
-//! A pool of read and reply buffers, shared by the connections of one event loop.
+//! A pool of read buffers, shared by the connections of one event loop.
 //!
-//! A connection needs a buffer only from the moment its socket is readable until its replies are written. One thread
-//! can therefore serve 10,000 connections with a handful of cache-hot buffers. One buffer per connection would take
-//! hundreds of megabytes, mostly cold.
+//! A connection needs a buffer only from the moment its socket is readable until the requests in it have executed. One
+//! thread can therefore serve 10,000 connections with a handful of cache-hot buffers. One buffer per connection would
+//! take hundreds of megabytes, mostly cold.
 //!
 //! Invariant: a pooled buffer may still hold another client's bytes, so a borrower must read only what it has written
 //! itself.
@@ -12,18 +12,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::lock::Mutex;
 
-/// The size of a pooled buffer, and therefore the most that one read into it returns.
+/// The standard size of a buffer. One read returns at most this much, unless the buffer has grown for a long request.
 ///
 /// Larger reads would save few system calls (a pipeline of 16 `SET`s of 100 bytes is 2.3 kB), and a batch of this size
 /// executes in well under a millisecond.
 pub const BUFFER_BYTES: usize = 32 * 1024;
 
-/// How many buffers the pool keeps: one for each connection that an iteration of the event loop serves, 2 MiB in total.
+/// How many buffers the pool keeps: one for each connection that an iteration of the event loop serves. At the standard
+/// size that is 2 MiB.
 const BUFFERS_KEPT_MAX: usize = 64;
 
-/// How far the buffers of all connections together may grow beyond the standard size: 1 GiB, which Redis allows a
-/// single client. Without this limit, a few thousand connections could exhaust memory while each stays within its own
-/// limits, even before they authenticate.
+/// How far the read buffers of all connections of a listener may together grow beyond the standard size: 1 GiB, which
+/// Redis allows a single client. Without this limit, a few thousand connections could exhaust memory while each stays
+/// within its own limits, even before they authenticate.
 pub const GROWTH_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// A stack of unused buffers, and the total by which borrowed buffers have grown.

@@ -1,8 +1,9 @@
-//! The registry of connected clients, used by `CLIENT LIST`, `CLIENT KILL` and graceful shutdown.
+//! The registry of connected clients, which the `CLIENT` commands, `INFO` and `failover` use.
 //!
-//! Each connection shares a [`ClientHandle`] with the registry. The connection updates its handle once per batch of
-//! commands, not per command. Another thread can close a connection through its handle. That shuts the socket down,
-//! which the event loop's poll reports like any other socket event.
+//! Each connection shares a [`ClientHandle`] with the registry. To keep commands on keys cheap, the connection records
+//! them in its handle once per batch, not once per command. Another thread can close a connection through its handle.
+//! That shuts the socket down, which the event loop's poll reports like any other socket event. Windows reports
+//! nothing, so the closing thread also sends `Completion::Killed`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -83,7 +84,7 @@ struct ClientInfo {
 }
 
 impl ClientHandle {
-    /// Returns the connection's id, which the node never reuses.
+    /// Returns the connection's id, which the listener never reuses.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -532,8 +533,9 @@ pub fn valid_name(name: &[u8]) -> Option<&str> {
     fits.then(|| std::str::from_utf8(name).ok()).flatten()
 }
 
-/// The listener's addresses at which this node has told a Sentinel client that it is the master. When the node stops
-/// being the master, `failover` disconnects the clients at these addresses, so that they look for the new one.
+/// The listener's addresses at which this node has *referred* a Sentinel client to itself, by reporting itself as the
+/// master. When the node stops being the master, `failover` disconnects the clients at these addresses, so that they
+/// look for the new one.
 ///
 /// An address maps to `true` if a client has been referred there since the last such disconnect.
 #[derive(Debug, Default, Clone)]

@@ -1,8 +1,9 @@
 //! `CLUSTER`: the placement of a partitioned cluster, in the replies that Redis Cluster clients parse.
 //!
-//! Redis gives each node one role, whereas a node here is master of some slot ranges and replica of others. `SLOTS` and
+//! A shard's *master* is its first serving replica that the client can reach, or this node if there is none. Redis
+//! gives each node one role, whereas a node here is master of some slot ranges and replica of others. `SLOTS` and
 //! `SHARDS` can express that. `NODES` cannot, so it lists every node as a master. An outdated slot map costs a client
-//! only one extra hop, because every node serves every key.
+//! only one extra hop, because every node forwards the commands for shards that it lacks.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -143,7 +144,7 @@ fn nodes_text(topology: &Topology) -> String {
 fn reply_slots(topology: &Topology, replies: &mut Replies) {
     replies.array(topology.shards.len());
     for shard in &topology.shards {
-        // The first reachable replica, if there is one, is the master.
+        // The first reachable replica, if there is one, is the master. Skip it, so that it is not listed twice.
         let endpoints: Vec<_> =
             [topology.master(shard)].into_iter().chain(shard.reachable().skip(1)).collect();
         replies.array(2 + endpoints.len());

@@ -2,11 +2,12 @@
 //!
 //! The command table and [`find`] are in `protocol::command::parse`. The same table answers `COMMAND` (in `describe`),
 //! so a command's description always matches the checks made on execution. A `Command` is a row of that table, and its
-//! `Verb` selects the code that executes it. A `Refusal` says why a request matches no row.
+//! `Verb` selects the code that executes it. A `Refusal` says why a request cannot execute, such as an unknown name or
+//! a wrong number of arguments.
 //!
-//! The error texts are Redis 7's (`server.c`: `commandCheckExistence`, `commandCheckArity`), except for two cases that
-//! Redis lacks: a Redis command that is not supported yet, and a command that needs the total order of strong mode
-//! (`NEEDSSTRONG`), whose error gives the reason and the remedy.
+//! The error texts are Redis 7's (`server.c`: `commandCheckExistence`, `commandCheckArity`) where Redis has the same
+//! case. The main cases that it lacks are a Redis command that is not supported here, and a command that needs the
+//! total order of strong mode (`NEEDSSTRONG`), whose error gives the reason and the remedy.
 
 use std::borrow::Cow;
 
@@ -46,8 +47,8 @@ impl Verb {
 }
 
 impl Command {
-    /// Whether this command reports or depends on the node's current state, so that the client's earlier commands must
-    /// complete first.
+    /// Whether this command must wait until the client's earlier commands have their outcomes. Such a command either
+    /// reports on their writes, as `WAIT` does, or has an effect that must not overtake them, as `PUBLISH` has.
     pub(super) fn waits_for_earlier_commands(&self) -> bool {
         matches!(
             self.verb,
@@ -156,7 +157,8 @@ impl Refusal {
                 text.extend_from_slice(command.name.as_bytes());
                 text.extend_from_slice(b"' command");
             }
-            // Cluster-aware clients probe with these commands, and recognize this error.
+            // Cluster-aware clients send these commands to find out whether the server is part of a cluster, and
+            // recognize this error.
             Self::NotYet("cluster" | "asking") => {
                 text.extend_from_slice(b"ERR This instance has cluster support disabled");
             }

@@ -1,9 +1,9 @@
 //! The queue through which other threads pass results to an event loop and wake it.
 //!
 //! A reply may wait for a journal sync, for an outcome that the shard delivers later, or for peers. The thread that
-//! finishes such work pushes a [`Completion`] and carries on. It wakes the event loop only if the loop is *parked*
-//! (asleep in its poll), and only once for everything queued until the loop drains the queue. A sync that releases 100
-//! clients therefore costs one system call, or none if the loop is busy.
+//! finishes such work pushes a [`Completion`], or sets a flag for a sync, and carries on. It wakes the event loop only
+//! if the loop is *parked* (asleep in its poll), and only once for everything queued until the loop drains the queue. A
+//! sync that releases 100 clients therefore costs one system call, or none if the loop is busy.
 //!
 //! While a sync is in flight, the event loop may wait for the sync alone and ignore its sockets (`await_sync`).
 //!
@@ -36,7 +36,6 @@ use crate::system::ClientFile;
 /// are not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ConnectionKey {
-    /// The index of the event loop.
     pub(super) thread: usize,
     pub(super) index: usize,
     pub(super) id: u64,
@@ -45,7 +44,7 @@ pub(super) struct ConnectionKey {
 /// An event that another thread sends to an event loop.
 #[derive(Debug)]
 pub(super) enum Completion {
-    /// The shard has answered a request.
+    /// The outcome for a deferred reply, from the shard or from `Shared::reply_later`.
     Answer(Token, Outcome),
     /// The listener's `Outbox` has pub/sub messages. They must be sent before the `Answer` that follows in the queue.
     Publish,
@@ -53,8 +52,8 @@ pub(super) enum Completion {
     WaitFinished(ConnectionKey, WaitResult),
     /// A blocking command has ended.
     Unblocked(ConnectionKey, Outcome),
-    /// Clients that were blocked on a key have been served, so these connections may retry the commands that had to
-    /// wait for them.
+    /// These connections may retry their held commands. Each was waiting either for the clients blocked on a key to be
+    /// served, or for another event loop to end its batch of commands on such keys (see `waiting`).
     Resumed(Vec<ConnectionKey>),
     /// A shard lock that connections were waiting for has been released.
     Unlocked,
@@ -82,7 +81,8 @@ pub(super) enum Completion {
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 
 impl Completion {
-    /// Returns the size of the messages that this completion broadcasts to subscribers or monitors; 0 if it has none.
+    /// Returns the size of the messages that this completion broadcasts to all subscribers or monitors. It is 0 for any
+    /// other completion, including `PublishedTo`.
     fn bytes(&self) -> usize {
         match self {
             Self::Published(messages) => messages.iter().map(Published::bytes).sum(),
@@ -166,7 +166,7 @@ impl Completions {
         self.message_bytes.load(Ordering::Relaxed) > MESSAGE_BYTES_MAX / 2
     }
 
-    /// Takes the messages for subscribers and monitors, and leaves all other completions queued.
+    /// Takes the completions whose messages `Completion::bytes` counts, and leaves all others queued.
     pub(super) fn take_messages(&self) -> Vec<Completion> {
         if self.message_bytes.load(Ordering::Relaxed) == 0 {
             return Vec::new();
@@ -245,7 +245,8 @@ impl Completions {
     }
 }
 
-/// A batch that cannot get a shard's lock leaves this waker, which is called when the lock is free.
+/// The queue also serves as a `Waker`. A batch that cannot get a shard's lock registers it, and it is woken when the
+/// lock is free.
 impl Wake for Completions {
     fn wake(self: Arc<Self>) {
         self.push(Completion::Unlocked);
@@ -320,7 +321,7 @@ mod tests {
         thread.join().unwrap();
     }
 
-    /// Another thread may take only a single short answer. Everything else stays queued for the event loop.
+    /// A long answer, or more than one, stays queued for the event loop.
     #[test]
     fn only_a_single_short_answer_is_taken_inline() {
         let poll = Poll::new().unwrap();

@@ -96,8 +96,8 @@ enum ConfigChange<'a> {
     SlowlogThreshold(i64),
     SlowlogLength(usize),
     Threshold(Threshold, i64),
-    /// An immutable setting is set to its current value. This is accepted, because tools do it to make sure of that
-    /// value.
+    /// An immutable setting is set to its current value. This is accepted, because tools send such a command to make
+    /// sure that the setting has the value that they need.
     Unchanged,
 }
 

@@ -1,8 +1,8 @@
 //! The state machine of one Redis connection: its input, its pending replies and its next step.
 //!
-//! A connection never blocks. In each *tick* (iteration), the event loop reads from the connections that are readable
-//! and able to reply, and executes their requests in one batch. [`Connection::advance`] then sends the replies that are
-//! ready and returns the event loop's next action.
+//! A connection never waits for its socket. In each *tick* (iteration), the event loop reads from the connections that
+//! are readable and able to reply, and executes their requests in one batch. [`Connection::advance`] then sends the
+//! replies that are ready and returns the event loop's next action.
 //!
 //! - A request is *held* if it cannot execute yet. It stays in the input buffer and is retried later.
 //! - A reply is *deferred* if the shard delivers its outcome later. `Outgoing` keeps its place with a *barrier*, past
@@ -35,8 +35,9 @@ use crate::server::requests::batch::Batch;
 use crate::system::ClientFile;
 use crate::task;
 
-/// How many bytes are drained from a connection that is closing after an error. Closing a socket with unread input
-/// makes the kernel discard the error reply.
+/// How many bytes are read and discarded while a connection *lingers*: after the listener has sent its last reply, as
+/// to a protocol error or `QUIT`, and before it closes the socket. Closing a socket with unread input resets the
+/// connection, which may discard that reply.
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Redis' output buffer limits for subscribers. A subscriber is disconnected as soon as it exceeds this hard limit, or
@@ -46,7 +47,7 @@ const OUTPUT_BYTES_SOFT: usize = 8 * 1024 * 1024;
 const OUTPUT_SOFT_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// How many reply buffers are pooled: one for each connection that a tick serves, and as many again for connections
-/// whose replies are held back. That is 16 MiB at most, and about 1% of that in practice.
+/// whose replies wait at a barrier. That is 16 MiB at most, and about 1% of that in practice.
 const REPLY_BUFFERS_KEPT_MAX: usize = 128;
 
 /// What the connection does once its pending replies are sent.
@@ -56,8 +57,9 @@ enum ConnectionState {
     Read,
     /// Execute the requests that are already buffered.
     Execute,
-    /// Retry the buffered requests after a pause: the node is catching up, the shard is locked, a script is being
-    /// fetched, clients blocked on a key must be served first, or the client is throttled as a publisher.
+    /// Retry the buffered requests after a pause. The node is catching up, its disk is behind, the shard is locked, a
+    /// script is being fetched, the client is throttled as a publisher, or the request names a key on which other
+    /// clients are blocked (see `waiting`).
     Held,
     /// Start waiting for a write to replicate, as for `WAIT`.
     StartWait(Wait),
@@ -243,8 +245,8 @@ impl Connection {
             }
             Ok(count) => {
                 self.requests.filled(count);
-                // The edge-triggered poll reports new data, but neither data that is left in the socket nor an earlier
-                // hang-up. So stay readable in both cases.
+                // The poll is edge-triggered: it reports new data, but does not repeat an event. So stay readable if
+                // this read may have left data in the socket, or if the end of the input is still to be read.
                 let may_have_left_data = count == capacity || crate::system::READS_UNTIL_BLOCKED;
                 let has_more =
                     self.tls.as_ref().map_or(may_have_left_data, |tls| !tls.is_drained());
@@ -286,7 +288,7 @@ impl Connection {
     /// Fills in a deferred reply with the shard's outcome.
     pub(super) fn on_outcome(&mut self, shared: &Shared, token: Token, outcome: Outcome) {
         self.session.writes.record(&outcome);
-        // Add the node's diagnosis to the error, if the request was refused.
+        // If the request failed because of the cluster's state, add the node's diagnosis to the error.
         let outcome = shared.node().redis().explain(outcome);
         let reply = self.outgoing.fill_deferred(token, outcome);
         self.session.reply_window.record(reply.len());
@@ -336,8 +338,8 @@ impl Connection {
         has_published
     }
 
-    /// Holds back this tick's replies until the journal is durable up to `position`, if its requests may have written.
-    /// Call it after the batch has ended. Returns whether replies are held back.
+    /// Delays this tick's replies until the journal is durable up to `position`, if its requests may have written. Call
+    /// it after the batch has ended. Returns whether replies are delayed.
     pub(super) fn hold_until_durable(&mut self, position: Option<Position>) -> bool {
         match (self.replies_start.take(), position) {
             (Some(replies_start), Some(position)) => {
@@ -361,8 +363,8 @@ impl Connection {
         self.session.protocol()
     }
 
-    /// Queues a message for a subscriber. Returns whether the subscriber has exceeded its output buffer limits and must
-    /// be disconnected.
+    /// Queues a message for a subscriber or monitor. Returns whether the client has exceeded its output buffer limits
+    /// and must be disconnected.
     pub(super) fn deliver(&mut self, message: &Replies, reply_buffers: &mut Vec<Vec<u8>>) -> bool {
         if matches!(
             self.state,
@@ -452,8 +454,8 @@ impl Connection {
             Ok(Sent::Part { progress }) => return NextAction::WriteBlocked(progress),
             Err(error) => return self.fail(&error),
         }
-        // The socket took everything, so cancel the write timeout. In these three states the deadline has another
-        // purpose.
+        // The socket took everything, so cancel the write timeout. In these three states the deadline is another one:
+        // the end of lingering, the grace period after a hang-up, or the next retry.
         if !matches!(
             self.state,
             ConnectionState::Linger(_) | ConnectionState::Waiting | ConnectionState::Held
@@ -526,7 +528,7 @@ impl Connection {
         self.requests.outstanding() > 0 || (self.readable && has_unread_input())
     }
 
-    /// Sends the replies that no barrier holds back, and flushes the TLS buffer.
+    /// Sends the replies before the first barrier, and flushes the TLS buffer.
     fn send(&mut self) -> io::Result<Sent> {
         let socket = self.handle.stream();
         let Some(tls) = &mut self.tls else { return self.outgoing.send(socket) };

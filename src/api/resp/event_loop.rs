@@ -2,20 +2,21 @@
 //!
 //! Each iteration, or *tick*, handles the socket events, reads from the ready connections, executes their requests in
 //! one batch, and sends the replies. The requests of many clients thus lock the shard once. Their writes are pushed to
-//! the peers in one message and appended to the journal together, and one sync covers them all. No async task, timer or
-//! channel is created per request.
+//! the peers in one message and appended to the journal together, and one sync covers them all. An ordinary request
+//! needs no async task, timer or channel of its own.
 //!
-//! Sockets are read before the shard is locked and written after it is unlocked, so no system call is made under the
-//! lock. A tick serves a bounded number of connections and reads once from each, so a client that never stops sending
-//! cannot starve the others. A batch releases the lock briefly after many commands or a long time.
+//! Clients' sockets are read before the shard is locked and written after it is unlocked. A tick serves a bounded
+//! number of connections and fills one read buffer from each, so a client that never stops sending cannot starve the
+//! others. A batch releases the lock briefly after many commands or a long time.
 //!
-//! The loop blocks only in the poll (it is then *parked*), or briefly on a journal sync that many clients are waiting
-//! for. Writes that arrive during that sync would need the next sync anyway, so leaving them unread only makes the next
-//! batch larger.
+//! The loop sleeps in the poll, and is then *parked*. If another thread has a shard's lock, most commands are retried
+//! later, and only a few, such as `KEYS`, make the loop wait for it. The loop also waits briefly for a journal sync
+//! that many clients need. Writes that arrive during that sync would need the next sync anyway, so leaving them unread
+//! only makes the next batch larger.
 //!
-//! A connection whose replies are pending is left alone until a [`Completion`] arrives for it. Connections that wait
-//! for the journal are queued by journal position. A *deferred* reply, whose outcome the shard delivers later, is
-//! looked up by its token.
+//! A reply is *deferred* if the shard delivers its outcome later, in a [`Completion`] with the request's token. Until
+//! then, its connection is not served in further ticks. Connections whose replies wait for the journal are queued by
+//! journal position, and may be served meanwhile.
 //!
 //! The poll is `mio`'s and edge-triggered, so a socket costs no system calls other than reads and writes. Each edge is
 //! reported only once, so a connection must remember that it may have more to read.
@@ -53,7 +54,7 @@ pub(super) mod shared_loop;
 /// networks, but finite so that its buffers are freed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long input is drained from a connection that is closing after an error.
+/// How long input is read and discarded after a connection's last reply, as to a protocol error or `QUIT`.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a closing listener waits for replies in flight.
@@ -177,14 +178,16 @@ impl EventLoop {
         self.handle_timers();
         self.accept();
         self.serve();
-        // Drain the queue again, because a partitioned node's own replicas have answered this tick's requests by now.
+        // Drain the queue again, because a partitioned node's own replicas may have answered this tick's requests by
+        // now.
         let closes_immediately = self.handle_completions();
         !closes_immediately && !self.poll_shutdown()
     }
 
     /// Prepares to park and returns the poll's timeout, which is zero if work is pending.
     fn prepare_to_park(&mut self) -> Option<Duration> {
-        // Wait for the sync alone. If it is slow, stop doing so until a later tick is mostly writes again.
+        // If most clients wait for the same sync, ignore the sockets until it ends. If that wait times out, the disk is
+        // slow: do not wait again until another tick leaves most of its connections waiting for a sync.
         if self.mostly_awaits_sync && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
             self.mostly_awaits_sync = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
         }
@@ -400,8 +403,8 @@ impl EventLoop {
         let began = Instant::now();
 
         let (has_requests, failed) = self.read_requests(&served);
-        // Deliver queued messages first: once a publisher has its reply, its message must precede the replies to any
-        // commands sent afterwards.
+        // Deliver queued messages first. Suppose that a publisher on another loop has got its reply, and a subscriber
+        // on this loop then sends a command. The subscriber must get the message before the reply to that command.
         shared.thread.completions.take_messages().into_iter().for_each(|it| self.deliver(it));
         let replicas = OwnReplicas::new(shared.node().requests());
         let position = self.execute_batch(&replicas, &served, &has_requests);
@@ -478,7 +481,7 @@ impl EventLoop {
         position
     }
 
-    /// Sends each connection's replies, or holds them until the journal is durable up to `position`.
+    /// Sends each connection's replies, or delays them until the journal is durable up to `position`.
     fn send_replies(&mut self, served: &[usize], position: Option<Position>, began: Instant) {
         let mut sync_waiter_count = 0;
         for &index in served {
@@ -537,7 +540,8 @@ impl EventLoop {
         connection.set_wait_task(task::spawn(async move {
             let wait_until =
                 |deadline| Box::pin(target.wait(node.requests(), wait.until, deadline));
-            // Completes when the wait is interrupted. Without an error, the reply is the wait's result so far.
+            // Completes when the wait is interrupted. After `CLIENT UNBLOCK` without `ERROR`, the reply is that of a
+            // timeout, so query the current result once more.
             let unblocked = async {
                 let ends_with_error = interruptions.next().await;
                 if ends_with_error {

@@ -1,11 +1,14 @@
 //! Moves Sentinel clients away from a node that can no longer serve them.
 //!
-//! Every ready node reports itself as the master, so a client that subscribes to several nodes may be using any of
-//! them. A node therefore publishes `+switch-master` both when the master that it reports changes and when a peer
-//! fails. Clients that do not subscribe query the master again only after a disconnect, so a node that stops reporting
-//! itself as the master closes their connections.
+//! Every ready node reports itself as the master. A client may thus use node A as its master while it subscribes to
+//! announcements at node B, and B cannot know that. So a node publishes `+switch-master` in two cases: when the master
+//! that it reports changes, and when any peer fails, with that peer as the old master.
 //!
-//! Until a listener has had a Sentinel client, it only keeps its peers' addresses up to date.
+//! Clients that do not subscribe query the master again only after a disconnect, so a node that stops reporting itself
+//! as the master closes their connections.
+//!
+//! The same periodic check learns the peers' addresses, and decides whether Redis Cluster clients should leave this
+//! node. That is all it does until the listener has had a Sentinel client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -185,8 +188,8 @@ impl FailoverState {
         let master_health = view.master().as_ref().map_or(Health::Gone, Health::of);
         let mut failed = BTreeSet::new();
         for (node, peer) in &mut self.peers {
-            // A linked peer that did not respond may be on the majority side, so keep its health until the failure
-            // detector declares it down.
+            // A peer that is linked but did not respond may be serving well, while this node is the one being cut off.
+            // So keep its health until its link is lost.
             let health_if_silent = if has_link(*node) { peer.health } else { Health::Gone };
             let health = reported.get(node).copied().unwrap_or(health_if_silent);
             if health >= peer.health || health >= master_health {

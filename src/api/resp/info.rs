@@ -2,8 +2,8 @@
 //!
 //! `redis_version` is the Redis version that this listener emulates, because clients use it to choose commands;
 //! `server_name` and `quorumor_version` identify the actual server. Fields that do not apply are omitted rather than
-//! reported as zero, except for the few that client libraries and redis-cli require, such as `loading`. The `Gossip`
-//! section is specific to Quorumor.
+//! reported as zero, except for the few that client libraries and redis-cli require, such as `loading`. The sections
+//! `Gossip` and `Log` are specific to Quorumor.
 
 use std::fmt::{Display, Write};
 use std::time::Instant;
@@ -159,7 +159,7 @@ fn write_memory(lines: &mut Lines, shared: &Shared, status: &Status) {
 }
 
 fn write_persistence(lines: &mut Lines, shared: &Shared) {
-    // A partitioned node forwards requests while its own replicas load.
+    // A partitioned node always reports 0, because it forwards requests while its own replicas catch up.
     lines.line("loading", u8::from(shared.node().router().state().is_behind()));
     lines.line("aof_enabled", 0);
 }
@@ -224,7 +224,7 @@ fn write_log(lines: &mut Lines, handle: &ClientHandle, status: &Status) {
     lines.line("posture", strong.posture);
     lines.line("switching", u8::from(strong.switching));
     lines.line("primary", strong.primary.as_deref().unwrap_or(""));
-    // A non-voter applies no log slots. It receives the cells that they have written.
+    // A non-voter has no `applied`. It applies no log slots, and only receives the cells that they wrote.
     if let Some(applied) = strong.applied {
         lines.line("applied", applied);
     }
@@ -277,7 +277,7 @@ fn write_gossip(lines: &mut Lines, status: &Status) {
     lines.line("quarantined", status.counters.quarantined);
 }
 
-/// The reply to `QUORUMOR.MODE`.
+/// Returns the name of the consistency mode, or `mixed` while the shards are in different modes.
 pub(super) fn mode_name(node: &Node) -> &'static str {
     match node.router().common_mode() {
         Some(Mode::Eventual) => "eventual",

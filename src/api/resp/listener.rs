@@ -69,7 +69,7 @@ impl RespListener {
         Self::open_with(node, address, settings, None, 1)
     }
 
-    /// Like [`RespListener::open`], with `threads` event loops. With `tls`, clients must use TLS.
+    /// Like [`RespListener::open`], with `threads` event loops that serve clients. With `tls`, clients must use TLS.
     pub(crate) fn open_with(
         node: Node,
         address: SocketAddr,
@@ -138,7 +138,8 @@ impl RespListener {
         self.shared.clients.count()
     }
 
-    /// Stops accepting, answers the requests already read, and closes all connections.
+    /// Stops accepting, answers the requests already read, and closes all connections. It waits at most 5 s for those
+    /// replies, and not at all for a client in `WAIT` or a blocking command.
     pub async fn close(self) {
         let immediately = false;
         self.shared.threads.close(immediately);

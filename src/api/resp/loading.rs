@@ -1,5 +1,6 @@
 //! Holds requests that arrive while the node catches up, and refuses them with `-LOADING` if that takes too long.
-//! Writes that add data are also held while the disk is far behind.
+//! Requests are also held, and not refused, in two other cases: those that need a key's value while the node does not
+//! know the mode yet, and writes that add data while the disk is far behind.
 //!
 //! A *held* request stays in the connection's input buffer and is retried, so it keeps its order and takes no further
 //! memory. This module works out whether a command needs the current value of a key (its `Need`), and
@@ -21,7 +22,8 @@ pub(super) fn loading_error() -> String {
 /// How often a held request is tried again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a connection is held: below the usual timeouts of clients.
+/// How long a connection is held during a catch-up before its requests are refused: below the usual timeouts of
+/// clients.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// What the connection does with a request now.
@@ -61,7 +63,8 @@ impl LoadingGate {
             return Gate::Execute;
         }
         let reads = command.flags.has(Flags::READONLY);
-        // A plain `SET key value` does not depend on the current value, so it need not wait. Any other write may.
+        // A plain `SET key value` does not depend on the current value, so it need not wait. Any other write may depend
+        // on it.
         let is_plain_set = command.verb == Verb::Set && argument_count == 3;
         let may_read_and_write =
             (command.may_write() && !is_plain_set) || command.verb == Verb::Exec;
@@ -85,7 +88,8 @@ impl LoadingGate {
         self.last_decision == Gate::Hold
     }
 
-    /// Holds requests during the first `HOLD_MAX` of a catch-up, and refuses them afterwards.
+    /// Holds requests until `HOLD_MAX` after the connection's first held request of this catch-up, and refuses them
+    /// afterwards.
     fn hold_or_refuse(&mut self) -> Gate {
         if self.held_since.get_or_insert_with(Instant::now).elapsed() < HOLD_MAX {
             Gate::Hold
@@ -99,6 +103,7 @@ impl LoadingGate {
 /// them.
 #[inline]
 fn may_add_data(command: &Command) -> bool {
+    // `EVAL` and `EVALSHA` are the commands that may write without the `WRITE` flag.
     let is_script = || command.may_write() && !command.flags.has(Flags::WRITE);
     command.flags.has(Flags::DENYOOM) || command.verb == Verb::Exec || is_script()
 }

@@ -7,7 +7,7 @@
 //! These are the parts, lowest first. Each imports only parts before it, which `tests/tidy/parts.rs` enforces.
 //!
 //! 1. **Requests and replies.**
-//!    - [`buffers`] lends buffers for the duration of a batch. [`parse`] decodes requests within size limits, and
+//!    - [`buffers`] lends read buffers to the connections. [`parse`] decodes requests within size limits, and
 //!      [`reply`] encodes replies in either version of the protocol.
 //!    - `alternatives` has the advice for unsupported commands. [`command`] validates requests against the command
 //!      table, which [`describe`] reports to clients. `redact` hides passwords in recorded commands.
@@ -23,8 +23,8 @@
 //!    - `waiting` runs blocking commands, and serves them before later commands.
 //!    - `shared` is one event loop's handle to all of this.
 //! 4. **Commands that need no session.**
-//!    - `loading` holds requests while the node catches up. `keys` has the fast paths for reads, and `scripts` caches
-//!      Lua scripts.
+//!    - `loading` holds requests while the node catches up. `keys` has the fast paths for reads, and `scripts` finds
+//!      or compiles Lua scripts.
 //!    - `info` implements `INFO`, `config` implements `CONFIG`, and `tools` has the other administrative commands.
 //!    - `pubsub_query` answers `PUBSUB` for the whole cluster. `watch` serves `quorumor watch`.
 //!    - `cluster` tells cluster clients where the shards are. `sentinel` sends Sentinel clients to a ready node, and
@@ -38,14 +38,14 @@
 //!
 //! Invariants:
 //!
-//! - There is no channel and no async task between a client's bytes and the store. A tick's batch locks the shard once,
-//!   for at most a few hundred commands, and never during socket I/O.
-//! - Memory stays bounded whatever a client sends or fails to read: by the longest request on input, and by the longest
-//!   reply on output.
+//! - A command that this node can execute at once passes through no channel and no async task. The commands of a batch
+//!   share the shard's lock, which the batch releases at intervals and before it writes to clients' sockets.
+//! - Memory stays bounded whatever a client sends or fails to read. Requests are limited in size, and a client's
+//!   requests stop executing while its replies pile up.
 //! - Replies come in the order of the requests, and a read in a pipeline sees the writes before it.
-//! - Error texts match Redis' wherever Redis has the same case, because clients parse them.
-//! - In eventual mode, a command that needs a total order of writes (`SETNX`, `LPOP`) is refused, unless
-//!   `--conditional-writes local` is set.
+//! - Error texts follow Redis' wherever Redis has the same case, because clients parse them.
+//! - In eventual mode, a conditional write (`SETNX`, `LPOP`) is refused, because it needs a total order of writes. The
+//!   exceptions are `--conditional-writes local` and the connection of an import or restore.
 //!
 //! Not supported: users other than `default`.
 

@@ -1,9 +1,11 @@
 //! Puts the pub/sub messages that a listener's clients publish into one order, for its subscribers and for the peers.
 //!
-//! Several event loops publish concurrently, so all of them queue their messages here. A message is queued when its
-//! command executes. If a script or transaction publishes it and the shard delivers the outcome later (the outcome is
-//! *deferred*), the message is queued at that delivery. Both happen in the order in which the shard executes, before
-//! another event loop can see the command's effect. The message is sent before its publisher gets the reply.
+//! Several event loops publish concurrently, so all of them queue their messages here. A message is queued as soon as
+//! its command has executed, and is sent before its publisher gets the reply.
+//!
+//! The outcome of a script or transaction may be *deferred*: the shard delivers it later, on another thread. That
+//! thread then queues the messages itself, before it passes the outcome to the publisher's event loop. Such messages
+//! therefore keep the order in which the shard executed their tasks, whichever loop runs first.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

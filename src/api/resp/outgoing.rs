@@ -1,9 +1,9 @@
 //! A connection's output buffer, which keeps replies in request order while some of them wait.
 //!
-//! Replies are encoded as requests execute. Two things hold them back: a write that must be durable before it is
+//! Replies are encoded as requests execute. Two things delay them: a write that must be durable before it is
 //! acknowledged, and a *deferred* reply, whose outcome the shard delivers later. Each puts a [`ReplyBarrier`] among the
-//! replies. The bytes before the first barrier are *released* for sending, and the rest are *held*. Replies therefore
-//! keep their order whichever is ready first, and execution continues in the meantime.
+//! replies. Only the bytes before the first barrier are *released* for sending. Replies therefore keep their order
+//! whichever is ready first, and later requests can execute in the meantime.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -89,7 +89,7 @@ impl Outgoing {
         self.retry_guard.filter(&mut self.released, has_effect, remainder);
     }
 
-    /// Holds back the replies written since `cursor` until the journal is durable up to `position`.
+    /// Delays the replies written since `cursor` until the journal is durable up to `position`.
     pub(super) fn hold(&mut self, cursor: OutputCursor, position: Position) {
         let barrier =
             ReplyBarrier { offset: cursor.offset, state: BarrierState::Durable(position) };
@@ -144,7 +144,7 @@ impl Outgoing {
         }
     }
 
-    /// Copies the held bytes before offset `end` to `released`.
+    /// Copies the unreleased bytes before offset `end` to `released`.
     fn release_up_to(&mut self, end: usize) {
         self.released.extend_from_slice(
             self.held.as_bytes().get(self.copied_bytes..end).unwrap_or_default(),
@@ -152,7 +152,7 @@ impl Outgoing {
         self.copied_bytes = end;
     }
 
-    /// Drops the released prefix of `held` once it is large.
+    /// Drops the prefix of `unreleased` that has been copied to `released`, once it is large.
     fn compact_held(&mut self) {
         if self.copied_bytes >= COMPACTION_BYTES {
             self.held.remove_front(self.copied_bytes);
@@ -208,7 +208,8 @@ impl Outgoing {
         self.released.is_empty() && self.barriers.is_empty() && self.held.is_empty()
     }
 
-    /// Whether more requests may execute: all released bytes are sent, and the held replies are within their limits.
+    /// Whether more requests may execute: all released bytes are sent, and the replies behind barriers are within their
+    /// limits.
     pub(super) fn has_room(&self, bytes_max: usize) -> bool {
         self.released.is_empty()
             && self.held.len() < bytes_max
@@ -322,7 +323,8 @@ mod tests {
         assert!(outgoing.is_empty());
     }
 
-    /// The held buffer stays small as replies are released, and no bytes are lost.
+    /// Each reply waits for a sync that lags three replies behind, so there is always a barrier. The buffer of
+    /// unreleased replies must still stay small, and lose no bytes.
     #[test]
     fn compaction_loses_no_replies() {
         let (mut outgoing, mut buffers) = (Outgoing::default(), Vec::new());

@@ -52,7 +52,7 @@ pub const BULK_BYTES_MAX: usize = VALUE_BYTES_MAX;
 /// Longest argument of a client that has not authenticated: 16 KiB, as in Redis.
 pub const BULK_BYTES_STRANGER_MAX: usize = 16 * 1024;
 
-/// Longest request with all its framing: two of the longest arguments, or many short ones.
+/// Longest request, including its framing: twice the longest argument.
 pub const REQUEST_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Buffer space beyond the longest request, so that an overlong line still fits and can be detected.
@@ -188,7 +188,7 @@ impl Requests {
 
     /// Returns at least one byte of space for the next read, taking a buffer from `pool` if necessary.
     ///
-    /// The buffer doubles when it is full of received bytes. It never grows to a declared length.
+    /// The buffer doubles when it is nearly full of received bytes. It never grows to a declared length.
     ///
     /// # Errors
     /// [`ProtocolError::Crowded`] when the pool refuses growth because other connections hold too much. Send the error
@@ -260,7 +260,7 @@ impl Requests {
     }
 
     /// Previews the complete requests that [`Requests::next`] has not returned yet, for prefetching their keys. Stops
-    /// at an inline request.
+    /// at an inline request, or at one with more than `LOOKAHEAD_ARGUMENTS_MAX` arguments.
     #[inline]
     pub(super) fn peek_upcoming(&self) -> impl Iterator<Item = PrefetchHint<'_>> {
         let input = &self.buffer[..self.end];
@@ -296,10 +296,10 @@ impl Requests {
         }
     }
 
-    /// Lets the decoder rest: releases its memory while the connection waits for more input.
+    /// Gives the buffer back to the pool while the connection waits for more input.
     ///
-    /// A short partial request moves to a buffer of its own size. An idle connection without one holds no buffer at
-    /// all.
+    /// A short partial request moves to a buffer of its own size, and a longer one keeps the buffer that it is in. An
+    /// idle connection without a partial request has no buffer at all.
     pub fn rest(&mut self, pool: &Buffers) {
         self.drop_consumed();
         let outstanding = self.end - self.start;

@@ -194,8 +194,9 @@ impl Table {
 }
 
 impl Subscriptions {
-    /// Returns `false` if a channel certainly has no subscriber. It neither blocks nor matches patterns, so any thread
-    /// may call it: if the table is locked or has any pattern, the answer is `true`.
+    /// Returns `false` only if a channel certainly has no subscriber. It neither blocks nor matches patterns, so any
+    /// thread may call it. Instead it returns `true` if the table is locked, or if there is any pattern subscription
+    /// and the channel is not a shard channel.
     pub(super) fn may_have_subscribers(&self, channel: &[u8]) -> bool {
         self.0.try_lock().is_none_or(|table| match channel.strip_prefix(SHARD_PREFIX) {
             Some(channel) => table.shard_channels.contains_key(channel),

@@ -40,6 +40,7 @@ impl Rate {
 mod tests {
     use super::*;
 
+    /// The queries at 500 ms and 2,100 ms come less than a second after the last sample, so they repeat its rate.
     #[test]
     fn the_rate_covers_the_time_since_the_last_sample() {
         let start = Instant::now();

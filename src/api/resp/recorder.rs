@@ -69,8 +69,9 @@ impl Recorder {
         self.began
     }
 
-    /// Reports a request. Its reply begins at `reply_offset`, or is the deferred reply at `deferred_index` if that
-    /// exists. This pair is the `Replies::position` from before the request.
+    /// Reports a request that has just been handled. The last argument is `Replies::position` from before the request.
+    /// If `replies` has a deferred reply at `deferred_index`, that is the request's reply. Otherwise its reply is the
+    /// bytes from `reply_offset` on.
     #[inline]
     pub(super) fn record(
         &mut self,

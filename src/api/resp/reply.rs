@@ -5,9 +5,9 @@
 //! to check the version.
 //!
 //! An aggregate is written as a header followed by its elements: `map(2)` must be followed by two keys and two values.
-//! Nothing enforces that count, except each command's tests. The replies of a whole batch accumulate here and are sent
-//! in one write. A *deferred* reply, whose outcome the shard delivers later, reserves its position with
-//! [`Replies::later`].
+//! Nothing enforces that count, except each command's tests. The replies to a connection's pipeline accumulate here, so
+//! that they can be sent in one write. A *deferred* reply, whose outcome the shard delivers later, reserves its
+//! position with `Replies::reserve` or [`Replies::later`].
 //!
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 
@@ -28,7 +28,7 @@ pub enum Protocol {
     Resp3,
 }
 
-/// The replies of one batch, in order, not yet sent.
+/// Encoded replies for one client, in order, that are not sent yet.
 #[derive(Debug, Default)]
 pub struct Replies {
     bytes: Vec<u8>,

@@ -1,9 +1,9 @@
 //! Limits how many deferred replies a client may have in flight. A reply is *deferred* if its outcome arrives later,
 //! for example from the log or from another node.
 
-/// The approximate memory budget for one client's deferred replies. Their size is estimated from the client's recent
-/// replies, so a client that suddenly reads much larger values can exceed the budget: it may have as many replies in
-/// flight as fitted before, or `INITIAL_LIMIT` if it is new.
+/// The approximate memory budget for one client's deferred replies. Their size is not known in advance, so it is
+/// estimated from the client's recent replies. A client that has read small values may have many replies in flight, and
+/// exceeds the budget if those turn out to be large. So may a new client, with its first `INITIAL_LIMIT` replies.
 const DEFERRED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The approximate memory overhead of a deferred reply, beyond its own bytes.

@@ -1,9 +1,14 @@
 //! Keeps a client from repeating a pipeline that has written.
 //!
-//! go-redis resends a whole pipeline if its first reply is a retryable error, whose code means "nothing was executed".
-//! Other clients need that code to retry at all. Such a reply is therefore withheld until the rest of its pipeline has
-//! run, and is prefixed with the code `ERR` only if the pipeline may have had an effect. A pipeline ends when all input
-//! that was read has been answered.
+//! A *retryable* error, such as `-LOADING`, has a code that means "nothing was executed". If that is the first reply to
+//! a pipeline, go-redis resends the whole pipeline. Suppose that `GET a` gets `-LOADING`, and the `INCR b` behind it
+//! succeeds: `b` would be incremented twice. The code cannot simply be dropped, because other clients need it to retry
+//! at all.
+//!
+//! Such a first reply is therefore withheld while the rest of its pipeline runs. If the pipeline ends without having
+//! written or published, the error is sent unchanged. Otherwise it is prefixed with the code `ERR`, on which clients do
+//! not retry. It also gets that prefix if it cannot be withheld until the end, because a later command may block or too
+//! many replies pile up. A pipeline ends when all input that has arrived has been answered.
 
 /// The codes on which clients retry.
 const RETRYABLE_CODES: [&[u8]; 3] = [b"-CLUSTERDOWN ", b"-TRYAGAIN ", b"-LOADING "];

@@ -18,7 +18,7 @@ use crate::server::redis::scripts::Scripts;
 use crate::server::rpc::scripts::{Message, Sha};
 use crate::task;
 
-/// The most scripts that one `SCRIPT EXISTS` asks the peers for: under 1 MB of digests.
+/// The most scripts that one `SCRIPT EXISTS` asks the peers for. Their SHA-1 hashes take under 1 MB.
 const LOOKUP_SHAS_MAX: usize = 16 << 10;
 
 /// How long a connection remembers that no peer had a script, and does not ask again. A `SCRIPT LOAD` at a peer still
@@ -30,7 +30,7 @@ const NOSCRIPT: CommandError = CommandError::Text("NOSCRIPT No matching script. 
 /// One connection's last attempt to fetch missing scripts from the peers.
 #[derive(Debug, Default)]
 pub(super) struct ScriptLookup {
-    /// The requested digests, sorted.
+    /// The SHA-1 hashes of the requested scripts, sorted.
     shas: Vec<Sha>,
     /// When the lookup ended. `None` before the first lookup; the `OnceLock` is empty while a lookup runs.
     ended: Option<Arc<OnceLock<Instant>>>,

@@ -2,8 +2,12 @@
 //!
 //! Every node accepts every command, so there is nothing to elect. A ready node reports itself as the master, and its
 //! peers as replicas and sentinels. A node that is not ready reports a ready peer as the master, or itself if there is
-//! none. If there is none and the node is also *cut off* (the members that it cannot reach may be a majority), it
-//! reports no master, and the client tries the next address in its list.
+//! none. If there is none and the node is also *cut off*, it reports no master, and the client tries the next address
+//! in its list.
+//!
+//! A node is cut off if the members that it cannot reach may be serving clients without it (`Redis::is_cut_off`). In
+//! strong mode that means that it has no quorum. In eventual mode, those of them that may be alive must be a majority,
+//! and clients must be able to reach one of them.
 
 use std::net::SocketAddr;
 

@@ -1,10 +1,10 @@
 //! One client's state, and the execution of its requests.
 //!
-//! `Session::run` executes the buffered requests in order and writes the replies into one buffer. It never blocks. When
-//! a command has to wait (`WAIT`), or replies should be sent before more is executed, it returns the reason, and the
-//! event loop calls it again in a later *tick* (iteration). The session reaches the shard through a batch that all
-//! clients of the tick share. The batch is limited in commands and time, and each client's share of it by the size of
-//! its replies.
+//! `Session::run` executes the buffered requests in order and writes the replies into one buffer. It never waits for
+//! peers, the disk or the client. When a command has to wait (`WAIT`), or replies should be sent before more is
+//! executed, it returns the reason, and the event loop calls it again in a later *tick* (iteration). The session
+//! reaches the shard through a batch that all clients of the tick share. A client's share of the batch ends when its
+//! replies reach a limit.
 //!
 //! A request that cannot execute yet is *held*: it goes back into the input buffer and is retried. A command whose
 //! outcome arrives after the tick has a *deferred* reply, and its task is *in flight* until then.
@@ -104,11 +104,12 @@ pub struct Wait {
 /// The condition that ends a replication wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// `WAIT`: the given number of peers hold the client's last write, if it made one.
+    /// `WAIT`: the given number of peers hold the client's last write, if it made one. In a partitioned cluster, the
+    /// wait covers its earlier writes too.
     Peers(Option<Dot>, usize),
-    /// `QUORUMOR.WAITFOR`: this node holds the write.
+    /// `QUORUMOR.WAITFOR`: reads through this node see the write.
     Here(Dot),
-    /// `QUORUMOR.TRACE`: every member has reported whether it holds the write.
+    /// `QUORUMOR.TRACE`: every replica of the write's shard has reported whether it holds the write.
     Everywhere(Dot),
 }
 
@@ -169,7 +170,7 @@ pub struct Session {
     subscribed: ClientSubscriptions,
     command_cache: CommandLookupCache,
     pub(super) recorder: Recorder,
-    /// Holds requests while the node catches up.
+    /// Holds requests while the node catches up or its disk is behind.
     loading: LoadingGate,
     /// Holds requests while a script is fetched from the peers.
     script_lookup: ScriptLookup,
@@ -206,7 +207,7 @@ impl Session {
         }
     }
 
-    /// Ends the client's subscriptions and monitoring, on a disconnect or `RESET`.
+    /// Called on a disconnect or `RESET`.
     pub(super) fn end(&mut self, shared: &Shared) {
         shared.subscriptions.remove_client(self.key, &self.handle, &mut self.subscribed);
         shared.monitors.set_monitoring(self.key, false);
@@ -284,7 +285,8 @@ impl Session {
         pause
     }
 
-    /// Prefetches the keys of the next pipelined requests into the CPU cache. Returns the number of requests covered.
+    /// Prefetches the keys of the next pipelined requests into the CPU cache. Returns after how many requests to call
+    /// it again.
     #[inline]
     fn prefetch(&self, batch: &mut Batch<'_>, requests: &Requests) -> u64 {
         // Prefetching is useless if this thread will not read the keys (the client has not authenticated, or the mode
@@ -410,7 +412,8 @@ impl Session {
         flow
     }
 
-    /// Decides whether a command runs now. The node may be catching up, or may have to fetch the command's script.
+    /// Decides whether a command runs now. The node may be catching up, its disk may be behind, or it may have to fetch
+    /// the command's script.
     #[inline]
     fn admit(&mut self, shared: &Shared, batch: &mut Batch<'_>, call: Call<'static, '_>) -> Gate {
         match self.loading.admit(batch, &self.handle, call.command, call.arguments.len()) {
@@ -525,7 +528,9 @@ impl Session {
         if !self.in_flight.is_empty() && command.waits_for_earlier_commands() {
             return SessionFlow::Retry;
         }
-        // These commands lock the shard later on. If the lock is taken, hold them instead of blocking the event loop.
+        // Take the home replica's lock first, and hold the request while another thread has it. `INFO` needs that lock,
+        // and would otherwise block the event loop. `PUBLISH` queues its message under the lock, so it cannot overtake
+        // the messages of a script that another loop is executing at that replica.
         if matches!(command.verb, Verb::Publish | Verb::Info) && batch.ensure_free().is_err() {
             return self.wait_for_lock();
         }
@@ -569,8 +574,8 @@ impl Session {
                 replies.ok();
                 return SessionFlow::Close;
             }
-            // The remaining commands query the node or other clients, which must not have to wait for this batch's
-            // lock.
+            // The remaining commands query the node or other clients, and some of them lock the shard themselves. So
+            // release the batch's lock first.
             _ => {
                 batch.unlock();
                 return self.execute_keyless(shared, command, arguments, replies);
@@ -581,8 +586,8 @@ impl Session {
 
     /// Returns `false` if this command must wait until the clients that are blocked on its keys have been served.
     fn may_run_now(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
-        // Two kinds of command never wait: a blocking command, which joins the wait queue itself, and a stale read,
-        // because serving the blocked clients may need a quorum.
+        // Two kinds of command are never held here. A blocking command queues behind the blocked clients by itself. A
+        // stale read must work without a quorum, and serving the blocked clients may need one.
         let is_stale_read = self.handle.reads_locally() && call.command.flags.has(Flags::READONLY);
         blocking::may_block(call.command, call.arguments)
             || is_stale_read
@@ -646,8 +651,8 @@ impl Session {
             },
             Verb::ClientId => replies.integer(i64::try_from(self.handle.id()).unwrap_or(i64::MAX)),
             Verb::ClientInfo => shared.clients().reply_one(&self.handle, replies),
-            // The target's blocking command may be waiting for this client's writes to be answered. So let those writes
-            // finish before waiting for the target.
+            // This client may just have pushed to the key on which the target is blocked. The target's next attempt
+            // starts only once that write is answered. So retry after that, instead of waiting for the target now.
             Verb::ClientKill | Verb::ClientUnblock if self.precedence.has_feeding_writes() => {
                 return SessionFlow::Retry;
             }

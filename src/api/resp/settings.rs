@@ -1,6 +1,6 @@
 //! The start-up settings of a Redis listener.
 //!
-//! The listener itself holds the few settings that can change at run time, and `config` reports all of them. The
+//! The settings that can change at run time are stored in `Shared` or in the node, and `config` reports both kinds. The
 //! password is stored only as a keyed hash.
 
 use ring::hmac;
@@ -38,7 +38,7 @@ impl Default for Settings {
     }
 }
 
-/// A password that can be checked but not read: its HMAC-SHA256 under a key made for this process.
+/// A password that can be checked but not read: its HMAC-SHA256 under a random key.
 #[derive(Clone)]
 pub struct Password {
     key: hmac::Key,

@@ -39,7 +39,7 @@ pub struct Shared {
     /// This event loop. `loop_index` is its index in `threads`.
     pub(super) thread: Arc<Thread>,
     pub(super) loop_index: usize,
-    /// This loop's pool of read buffers.
+    /// This loop's own pool.
     pub(super) inputs: Buffers,
     /// Issues the tokens of requests whose outcomes arrive later, and delivers those outcomes to this loop.
     pub(super) answers: Arc<Answers>,

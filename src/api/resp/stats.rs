@@ -45,7 +45,7 @@ impl Counter {
 /// How a command's reply shows whether its keys exist, and so count as hits or misses.
 #[derive(Debug, Clone, Copy)]
 enum HitRule {
-    /// The command reads no key.
+    /// The command counts as neither, because it is not a read-only command on keys.
     None,
     /// The command reads one key. A null, an empty collection or the given reply counts as a miss.
     One(Option<&'static [u8]>),

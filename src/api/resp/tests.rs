@@ -572,14 +572,16 @@ fn disconnecting_ends_a_wait() {
     wait_until("the client disconnects", || listener.clients() == 0);
 }
 
-/// A thread that sends a single reply inline wakes the listener thread for the requests queued behind that reply.
+/// In strong mode, the thread that delivers a single short answer sends the reply itself (see `shared_loop`). It must
+/// then wake the listener thread for the requests that are buffered behind that reply.
 #[test]
 fn requests_behind_an_inline_reply_are_resumed() {
     let (_nodes, listeners) = pubsub_tests::strong_pair();
     for listener in &listeners {
         let mut client = Client::connect(listener);
         for _ in 0..50 {
-            // The write waits for the preceding read, and no further socket event would wake the event loop.
+            // The `SET` cannot start until `EXISTS` is answered. Both have been read from the socket by then, so no
+            // socket event would wake the event loop for it.
             client
                 .send("EXISTS none\r\nSET key value\r\n")
                 .expect_reply(":0\r\n+OK\r\n", "a read, then a write");

@@ -11,7 +11,7 @@ use super::completions::{Completion, Completions, ConnectionKey};
 use super::stats::{Counter, Stats};
 use crate::lock::Mutex;
 
-/// The most event loops of a listener.
+/// The most event loops that serve a listener's clients.
 pub(crate) const THREADS_MAX: usize = 128;
 
 /// The part of one event loop that other threads can access.
@@ -74,7 +74,8 @@ impl Threads {
         sum
     }
 
-    /// Makes these connections retry the commands that had to wait until blocked clients were served.
+    /// Makes these connections retry their held commands. Each was waiting either for blocked clients to be served, or
+    /// for another event loop to end its batch (see `waiting`).
     pub(super) fn resume(&self, keys: &[ConnectionKey]) {
         for same_loop in keys.chunk_by(|one, next| one.thread == next.thread) {
             let thread = &self.all[same_loop[0].thread];

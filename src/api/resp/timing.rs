@@ -17,17 +17,18 @@ pub(super) struct Stopwatch(Option<Measurement>);
 struct Measurement {
     began: Instant,
     class: CommandClass,
-    /// How many waits for the journal or for outcomes must end before the last reply may be sent.
+    /// How many of the connection's barriers must end before the last reply may be sent. Each *barrier* is a wait for a
+    /// journal sync or for an outcome (see `outgoing`).
     waits: usize,
 }
 
 impl Stopwatch {
-    /// Starts a measurement, unless one is running. `waits` is the number of the connection's pending waits.
+    /// Starts a measurement, unless one is running. `barriers` is the number of barriers that the connection has now.
     pub(super) fn start(&mut self, began: Instant, class: CommandClass, waits: usize) {
         self.0.get_or_insert(Measurement { began, class, waits });
     }
 
-    /// Subtracts the waits that have just ended, which are always the oldest, and records the latency once none is
+    /// Subtracts the barriers that have just ended, which are always the oldest, and records the latency once none is
     /// left.
     pub(super) fn advance(&mut self, ended_waits: usize, latency: &CommandLatency) {
         let Some(measurement) = &mut self.0 else { return };

@@ -43,7 +43,8 @@ impl TlsError {
     }
 }
 
-/// A listener's certificate and key, and the authorities that it requires of clients. Clones share them.
+/// A listener's certificate and key, and the authorities, if any, from which clients need a certificate. Clones share
+/// them.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls(Arc<RwLock<Arc<ServerConfig>>>);
 

@@ -8,13 +8,15 @@
 //! - Attempts are sent in *rounds* (unrelated to gossip rounds): the first waiters of a key together, oldest first. A
 //!   round follows each write that may feed the key, each new waiter and each wake-up by a replica.
 //! - From such a write until its rounds have ended, commands that name the key are *held*: they stay in their
-//!   connection's input buffer and are retried. They wait only for clients that blocked before them, so a pipeline is
-//!   not held again by the consumers that it has just served.
-//! - A push is not held if all waiters pop from the other end of the list, nor is an append to a stream. The waiters
-//!   get the same elements either way, and producers would otherwise alternate with consumers, one round trip at a
-//!   time.
-//! - Only one event loop at a time, the *owner*, executes commands on keys with waiters. Otherwise a pop that was
-//!   admitted before a push could be executed after it.
+//!   connection's input buffer and are retried. Blocking commands and stale reads are exempt.
+//! - A held pipeline waits only for the clients that blocked before it was first held. A consumer that was just served
+//!   may block again at once, and would otherwise hold the same pipeline again after each of its pushes.
+//! - A push is normally not held if all waiters pop from the other end of the list, nor is an append to a stream. The
+//!   waiters get the same elements either way, and producers would otherwise alternate with consumers, one round trip
+//!   at a time.
+//! - Only one event loop at a time, the *owner*, executes commands on keys with waiters. Otherwise one loop could admit
+//!   an `LPOP`, and another loop could execute an `RPUSH` before that pop runs. The pop would then take the element
+//!   that belongs to a waiter.
 //!
 //! The order is not kept for keys that a script does not declare, nor between listeners.
 //!
@@ -88,8 +90,8 @@ pub(super) struct WaitQueueEntry {
 /// Decides when one connection's commands may run, so that waiters take precedence over them.
 #[derive(Debug, Default)]
 pub(super) struct Precedence {
-    /// Set when a command is first held: the arrival number that the next waiter would have got then. Only waiters with
-    /// lower numbers can hold the connection's buffered requests.
+    /// The arrival number that the next waiter would have got when this connection's buffered requests were first held.
+    /// Only the waiters with lower numbers were there before, so only they can hold those requests.
     arrival: Option<ArrivalNumber>,
     /// The keys that this connection's unanswered writes may feed.
     feeding: Vec<StoredKeyName>,
@@ -227,8 +229,8 @@ impl Drop for WaitQueueEntry {
 }
 
 impl Precedence {
-    /// Whether `client` may execute a command now. If not, it is resumed after the waiters' attempts. `queued` are the
-    /// commands that an `EXEC` would execute.
+    /// Whether `client` may execute a command now. If not, it is resumed after the waiters' attempts, or when the
+    /// owner's batch ends. `queued` are the commands that an `EXEC` would execute.
     pub(super) fn admit<'a>(
         &mut self,
         waiting: &BlockedClients,
@@ -268,8 +270,8 @@ impl Precedence {
     }
 
     /// Ends the connection's part in an iteration of the event loop, and returns whether its last command was held.
-    /// `has_more` says whether buffered requests follow immediately. If none do, later requests must wait for newer
-    /// waiters too, so the arrival number is forgotten.
+    /// `has_buffered_requests` says whether the same pipeline continues in the next iteration. If it does not,
+    /// `arrival` is cleared, so that the client's next pipeline waits for all clients that have blocked by then.
     pub(super) fn end_tick(&mut self, has_more: bool) -> bool {
         self.arrival = self.arrival.filter(|_| has_more);
         std::mem::take(&mut self.is_held)
@@ -298,7 +300,7 @@ struct TouchedKeys<'a> {
     may_feed: bool,
     /// Whether the keys may be in another database than the selected one.
     spans_databases: bool,
-    /// Whether the command names no keys, but must be ordered after the waiters of every key.
+    /// Whether the command names no keys, but must be ordered after the waiters of every key, as `FLUSHALL` must.
     affects_all_keys: bool,
 }
 

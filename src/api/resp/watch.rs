@@ -1,8 +1,9 @@
 //! Serves `quorumor watch` over shard channels, so that it gets the listener's password and TLS without a new command.
 //!
-//! A client subscribes to [`CHANNEL`] followed by the MessagePack of a random number and its query. The node publishes
-//! the watch's events on that channel, as encoded lists that are cut into pieces. It sends one piece for each
-//! `SSUBSCRIBE` to the channel, so a slow or suspended client applies backpressure to its watch.
+//! A client subscribes to [`CHANNEL`] followed by the MessagePack of a random number and its query. The number gives it
+//! a channel of its own. The node publishes the watch's events on that channel, as encoded lists that are cut into
+//! pieces. After each piece it waits for another `SSUBSCRIBE` to the channel, so a slow or suspended client applies
+//! backpressure to its watch.
 //!
 //! Clients of release 0.5.0 use an older protocol, whose items here end in `_0_5`. They subscribe once to
 //! [`CHANNEL_0_5`] followed by their key prefix, and get numbered `Update`s without backpressure.

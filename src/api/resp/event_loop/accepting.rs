@@ -157,7 +157,7 @@ impl EventLoop {
 /// Sends an error and closes the connection. As in Redis, delivery of the error is best effort.
 fn reject(shared: &Shared, mut stream: &TcpStream, error: &str) {
     shared.thread.stats.counters.rejected.add(1);
-    // A TLS client would report plain text as a broken handshake.
+    // Send no error over TLS, because the client would report the plain text as a broken handshake.
     if shared.tls.is_none() {
         let _ = stream.write(error.as_bytes());
     }

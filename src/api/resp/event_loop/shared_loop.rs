@@ -1,14 +1,14 @@
-//! Shares a parked event loop (one that sleeps in its poll) with other threads, so that they can send a reply *inline*:
-//! by themselves, without waking the loop's own *listener thread*.
+//! Shares a parked event loop (one that sleeps in its poll) with other threads, so that they can send a reply
+//! *directly*: by themselves, without waking the loop's own *listener thread*.
 //!
 //! Waking the listener thread takes longer than sending a reply. A thread that delivers a single short answer from the
 //! shard therefore sends it to the client itself. Several answers are left to the listener thread, because the
 //! delivering thread must move on to the next log slot.
 //!
 //! Invariants:
-//! - A thread that replies inline never waits for the event loop's mutex, executes no request, and does not lock the
+//! - A thread that replies directly never waits for the event loop's mutex, executes no request, and does not lock the
 //!   shard.
-//! - If replying inline creates work that the listener thread did not know of when it parked, the listener thread is
+//! - If replying directly creates work that the listener thread did not know of when it parked, the listener thread is
 //!   woken.
 
 use std::io::ErrorKind;

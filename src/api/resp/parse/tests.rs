@@ -155,7 +155,8 @@ proptest! {
     }
 }
 
-/// Each malformed request gets the error text that Redis 7 gives for the same bytes.
+/// Each malformed request gets Redis 7's error text for that kind of mistake. The limits on counts and lengths are
+/// lower than in Redis, and Redis does not check the CRLF after a bulk string.
 #[test]
 fn error_texts_match_redis() {
     let error_text = |bytes: &[u8]| error_of(bytes).map(|error| error.to_string());

@@ -16,8 +16,8 @@ use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::Call;
 use crate::server::requests::batch::Batch;
 
-/// Whether a call may block. The commands whose names begin with `b` (`BLPOP`, `BZPOPMIN`) always may. `XREAD` and
-/// `XREADGROUP` block only with `BLOCK`, and are otherwise pipelined like any other command.
+/// Whether a call may block. Of the commands flagged `BLOCKING`, those whose names begin with `b` (`BLPOP`, `BZPOPMIN`)
+/// always may. `XREAD` and `XREADGROUP` block only with `BLOCK`, and are otherwise pipelined like any other command.
 #[inline]
 pub(super) fn may_block(command: &Command, arguments: Arguments<'_>) -> bool {
     command.flags.has(Flags::BLOCKING)
@@ -26,7 +26,8 @@ pub(super) fn may_block(command: &Command, arguments: Arguments<'_>) -> bool {
 }
 
 impl Session {
-    /// Stores a blocking command for the event loop to run, or writes an error reply if the command is refused.
+    /// Stores a blocking command or an asynchronous flush for the event loop to run, or writes an error reply if the
+    /// command is refused.
     pub(super) fn prepare_blocking(
         &mut self,
         shared: &Shared,

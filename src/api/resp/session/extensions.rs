@@ -37,8 +37,8 @@ impl Session {
         replies.bulk_or_null(write_id.as_ref().map(String::as_bytes));
     }
 
-    /// `QUORUMOR.WAITFOR stamp milliseconds`: replies 1 once this node holds that write and all earlier writes of its
-    /// origin, or 0 on timeout.
+    /// `QUORUMOR.WAITFOR stamp milliseconds`: replies 1 once reads through this node see that write and all earlier
+    /// writes of its origin, or 0 on timeout.
     pub(super) fn wait_for(
         &mut self,
         node: &Node,
@@ -56,7 +56,7 @@ impl Session {
         SessionFlow::Wait(Wait { until: Until::Here(dot), timeout })
     }
 
-    /// `QUORUMOR.TRACE [stamp]`: asks every member whether it holds a write.
+    /// `QUORUMOR.TRACE [stamp]`: asks every replica of a write's shard whether it holds the write.
     pub(super) fn trace(
         &mut self,
         node: &Node,
@@ -94,7 +94,7 @@ pub(super) fn parse_timeout(text: &[u8], replies: &mut Replies) -> Option<Option
     Some((milliseconds > 0).then_some(Duration::from_millis(milliseconds)))
 }
 
-/// Answers `QUORUMOR.TRACE` with one map per member. `arrivals` has, in the same order, when the write arrived there.
+/// Answers `QUORUMOR.TRACE` with one map per replica. `arrivals` has, in the same order, when the write arrived there.
 pub(super) fn reply_holders(
     holders: &[Holder],
     arrivals: &[Option<Instant>],
@@ -156,7 +156,8 @@ pub(super) fn why(
     reply_why(key, shard, WriteIdFormat::of(node), &why, replies);
 }
 
-/// Writes the reply to `QUORUMOR.WHY`. Each `seen-ms-ago` says how long ago this node saw that write.
+/// Writes the reply to `QUORUMOR.WHY`. The winner's `seen-ms-ago` says how long ago it arrived at this node, and a
+/// loser's how long ago this node detected the conflict.
 fn reply_why(
     key: &[u8],
     shard: ShardId,
@@ -249,8 +250,8 @@ pub(super) fn members(shared: &Shared, replies: &mut Replies) {
     }
 }
 
-/// `QUORUMOR.DIGEST`: the writes that this node holds, as a digest and by origin. Nodes with equal digests hold the
-/// same writes, so their fingerprints of the visible data are equal too.
+/// `QUORUMOR.DIGEST`: the node's version vector, both as a hash (`digest`) and by origin, and the fingerprint of its
+/// data. Nodes with equal hashes hold the same writes, so different fingerprints then mean corruption.
 ///
 /// A partitioned node replies with a list that has one entry for each of its replicas.
 pub(super) fn digest(shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {

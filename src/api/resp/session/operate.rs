@@ -22,8 +22,8 @@ use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
 
-/// With more arguments than this, even a command that Redis flags as fast does not count as brief (`Client::is_brief`,
-/// running in constant time).
+/// A command that Redis flags as fast counts as *brief*, that is, as running in constant time (`Client::is_brief`),
+/// only up to this many arguments.
 const BRIEF_ARGUMENTS_MAX: usize = 64;
 
 impl Session {
@@ -84,13 +84,13 @@ impl Session {
     /// Returns the connection's settings that accompany each task.
     #[inline]
     pub(super) fn context(&self, batch: &Batch<'_>) -> Context {
-        // The cells of an import or restore must merge with those of another copy of the same keys. Wire level 26 adds
-        // that.
+        // From wire level 26, the tasks of an import or restore are marked `is_copy`. They then choose their cells so
+        // that importing the same key at two nodes merges into one value.
         let is_copy = self.is_importing && batch.requests.wire_level() >= LEVEL_26;
         Context {
             database: self.handle.database(),
-            // An import or restore evaluates its conditions locally, so they protect only the keys that this node knows
-            // of.
+            // In eventual mode, an import or restore checks the conditions of its writes against this replica's own
+            // data. A condition such as `NX` thus protects only the keys that have already arrived here.
             decides_locally: self.is_importing
                 || batch.requests.conditional_writes() == ConditionalWrites::Local,
             is_resp3: self.protocol() == Protocol::Resp3,
@@ -182,7 +182,7 @@ impl Session {
                 if outcome.effects.is_some() {
                     self.published.extend(take_published(&mut outcome));
                 }
-                // Add the node's diagnosis to the error, if the task was refused.
+                // If the task failed because of the cluster's state, add the node's diagnosis to the error.
                 diagnosis::explain(shared.node().admin(), outcome).write(replies);
                 return Ok(false);
             }

@@ -4,9 +4,10 @@
 //! refuses the whole transaction. Errors that depend on argument contents or stored values appear in the reply to
 //! `EXEC`, and do not stop the other commands.
 //!
-//! `EXEC` is one task, hence one write with one stamp, so no reader at any node sees part of it. In eventual mode that
-//! is the only guarantee: other nodes' writes to the same keys may be ordered before or after it, so `WATCH` counts as
-//! a conditional write there.
+//! `EXEC` is one task, hence one write with one stamp, and readers see all of it or none. In eventual mode there is an
+//! exception: if part of the write is overwritten before a peer receives it, the rest may reach that peer separately.
+//! Eventual mode also gives no isolation. Other nodes' writes to the same keys may be ordered before or after the
+//! transaction, so `WATCH` counts as a conditional write there.
 //!
 //! *Keyless* commands, such as `PING` or `PUBLISH`, are not part of the task. The listener answers them when `EXEC`
 //! arrives, and interleaves their replies with the task's. The messages of `PUBLISH` are sent only once the task has
@@ -63,7 +64,8 @@ const KEYLESS_REPLY_BYTES_MAX: usize = 64 << 20;
 /// One client's `WATCH` state.
 #[derive(Debug, Default)]
 struct Watched {
-    /// The keys that must stay unchanged, with their versions at the time of `WATCH`.
+    /// The keys that must stay unchanged, with their *versions* at the time of `WATCH`. Here a version is a hash of the
+    /// key's live cells.
     keys: Vec<(Database, Vec<u8>, Version)>,
     /// Whether a `WATCH` was refused. `WATCH` cannot fail in Redis, so many clients ignore its reply. The next `EXEC`
     /// therefore fails, instead of running unguarded.

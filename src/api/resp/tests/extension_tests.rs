@@ -105,7 +105,8 @@ fn why_reports_the_winning_write() {
     let origin = node.enter().shard().config().origin;
     let id = node.id();
     let mut client = Client::connect(&listener);
-    // Sends `line`, and checks the key's type, the winning write's id and its encoded size. No write has lost.
+    // Sends `line`, and checks the key's type, the winning write's id and the length of its value. The list of losers
+    // must be empty.
     let assert_why = |client: &mut Client, line: &str, kind: &str, stamp: &str, bytes: &str| {
         let expected = format!(
             "*8\r\n$3\r\nkey\r\n$1\r\nk\r\n$4\r\nkind\r\n$4\r\n{kind}\r\n\

@@ -35,6 +35,8 @@ fn no_request_sees_a_partial_store() {
     assert_eq!(wrong_replies, []);
 }
 
+/// While the disk is stalled and the journal's queue is full, a `SET` does not execute, but another client's `GET` and
+/// `DEL` do. Both writes are answered once the disk recovers.
 #[test]
 fn a_full_journal_queue_holds_writes_but_not_reads_or_deletes() {
     let folder = tempfile::tempdir().unwrap();
@@ -46,7 +48,8 @@ fn a_full_journal_queue_holds_writes_but_not_reads_or_deletes() {
     let [mut writer, mut other] = [(); 2].map(|()| Client::connect(&listener));
 
     let stall = stall_disk(&node);
-    // Fill the journal's queue. A node is *crowded* when its disk is so far behind that clients should wait.
+    // Fill the journal's queue, whose limit is 8 MiB under this memory limit. A node is *crowded* when its disk is so
+    // far behind that clients should wait.
     node.enter().set(b"large", &vec![0; 9 << 20]);
     assert!(node.is_crowded());
     writer.send("SET k 2\r\n");

@@ -46,7 +46,7 @@ fn classify(command: &Command) -> (usize, Vec<String>) {
     );
     match command.name {
         "linsert" => plain_call[2] = "before",
-        // The samples cannot classify these two.
+        // The sample calls cannot classify `LREM` and `WATCH`.
         "lrem" => return (BOTH_MODES, vec!["`LREM` with a count other than 0".to_owned()]),
         "watch" => return (CONDITIONAL, Vec::new()),
         _ => {}

@@ -21,6 +21,7 @@ fn config_set_is_atomic_and_immediate() {
             "CONFIG GET maxmemory maxclients",
             "*4\r\n$10\r\nmaxclients\r\n$1\r\n1\r\n$9\r\nmaxmemory\r\n$4\r\n1024\r\n",
         )
+        // This write is accepted because the node is still below the limit. It takes the node over the limit.
         .check(&format!("SET k {}", "v".repeat(2_000)), "+OK\r\n")
         .check("SET k v", oom)
         .check("EXPIRE k 100\r\nPERSIST k\r\nGETEX k EX 100\r\nTTL k", &replies_at_limit);
@@ -204,6 +205,7 @@ fn numbers_are_validated_as_in_redis() {
             "MGET big small word",
             "*3\r\n$19\r\n9223372036854775807\r\n$20\r\n-9223372036854775808\r\n$3\r\nabc\r\n",
         )
+        // `EXPIRETIME` rounds to the nearest second.
         .check("PEXPIREAT small 4102444800600\r\nEXPIRETIME small", ":1\r\n:4102444801\r\n")
         // An expiry time in the past deletes the key.
         .check(

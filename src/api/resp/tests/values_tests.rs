@@ -33,8 +33,9 @@ fn transactions_are_one_write() {
         .check("WATCH k", &needs_strong_error("WATCH", watch_reason));
 }
 
-/// The listener looks ahead in a pipeline of array requests, but not in one of inline commands. Random pipelines of
-/// pushes must give the same replies, lists and write ids in both forms, whatever commands come between the pushes.
+/// The listener looks ahead to prefetch keys in a pipeline of array requests, but not in one of inline commands. Random
+/// pipelines of `LPUSH` and `RPUSH` must give the same replies, lists and write ids in both forms, whatever commands
+/// come between the pushes.
 #[test]
 fn pushes_in_a_pipeline_are_answered_one_by_one() {
     let listeners = [start_listener(Settings::default()), start_listener(Settings::default())];

@@ -26,8 +26,9 @@ use crate::server::replica::queries::time_left;
 use crate::server::requests::Client;
 use crate::task;
 
-/// The pause before another attempt, after parking has failed or the client was woken at once twice in a row. The
-/// latter happens when the replica lags, and would otherwise become a busy loop.
+/// The pause before another attempt, in two cases: parking has failed, or the client was woken within this time twice
+/// in a row. The latter happens when the replica lags and still shows an element that is gone. Each wake-up then leads
+/// to an attempt that finds nothing, which without a pause would be a busy loop.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 pub(in crate::api::resp) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
@@ -43,7 +44,8 @@ pub(in crate::api::resp) struct BlockingCommand {
 }
 
 impl BlockingCommand {
-    /// Adds the client to the wait queue immediately. The returned future runs the command to completion.
+    /// Adds the client to the wait queue immediately, or starts the flush. The returned future runs the command to
+    /// completion.
     pub(in crate::api::resp) fn start(
         self,
         node: Node,
@@ -130,8 +132,11 @@ impl BlockingCommand {
         }
     }
 
-    /// Parks the client at a replica for at most `lease`. The answer is 0 unless the client was woken. `since` is when
-    /// the command began to wait, in microseconds since the Unix epoch.
+    /// Parks the client at a replica for at most `lease`, which the replica caps at a few seconds. The answer is 0
+    /// unless the client was woken. A lease of zero cancels an earlier one.
+    ///
+    /// `since` is when the command began to wait, in microseconds since the Unix epoch. The replica wakes the client
+    /// that has waited longest first.
     pub(super) async fn park(&self, node: &Node, since: u64, lease: Duration) -> Outcome {
         let wait = Step::Wait(Wait { command: self.argument_list(), since, lease });
         node.requests().submit(self.client(), &Task::new(self.context, wait)).await
@@ -152,7 +157,7 @@ pub(super) enum ParkOutcome {
     /// it disconnected (`None`).
     Attempt(Option<AttemptResult>),
     Woken,
-    /// A timeout, `CLIENT UNBLOCK` or a closed connection.
+    /// A timeout, `CLIENT UNBLOCK`, or a closed connection or node.
     Stopped,
 }
 

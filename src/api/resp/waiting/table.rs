@@ -9,9 +9,12 @@
 //! - A waiter is *due* if it is new or a replica has woken it. Its client then expects the result of an attempt.
 //! - A command is *held* while earlier waiters must be served first.
 //!
-//! A round tries only the oldest waiters of a key, because there may be far more waiters than elements. If it serves
-//! all of them, a round of twice the *width* follows. A due waiter further back is *passed over* while the key is being
-//! fed. Otherwise the round tries it too, and so *skips* the waiters in between.
+//! A round tries only the oldest waiters of a key, because there may be far more waiters than elements. Their number is
+//! the round's *width*. If the round serves all of them, one of twice the width follows.
+//!
+//! A due waiter may be further back in the queue than that. While the key is being fed, the round *passes over* it,
+//! because the elements belong to the waiters before it. At other times the round tries it as well, and so *skips* the
+//! waiters between the width and it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -82,7 +85,9 @@ struct Waiter {
 /// The waiters of one key.
 #[derive(Debug, Default)]
 struct WaitQueue {
+    /// The key's waiters by class, oldest first.
     classes: BTreeMap<WaiterClass, BTreeSet<ArrivalNumber>>,
+    /// The due waiters that pop from or read the key.
     due: BTreeSet<ArrivalNumber>,
     /// The number of unanswered writes that may feed the key.
     unanswered_writes: usize,
@@ -360,6 +365,7 @@ impl WaitTable {
         waiter.is_in_flight = false;
         // `blocked` is set if the attempt found nothing.
         let blocked = outcome.effects.take().and_then(|effects| effects.blocked);
+        // A `BLMOVE` reports a destination of the wrong type only after it has found an element to move.
         let may_have_found_element = |outcome: &Outcome| {
             !outcome.is_error()
                 || outcome.may_have_written()
@@ -416,7 +422,7 @@ impl WaitTable {
             // Include due waiters from further back only if the key is not being fed. Otherwise they could take
             // elements that belong to the waiters before them.
             if !queue.is_fed && queue.unanswered_writes == 0 {
-                // This key's entries are the most recently added.
+                // This key's entries are at the end of `last_tried`.
                 let mut last_tried_here =
                     round.last_tried.iter().rev().take_while(|(key, _)| *key == name);
                 let has_due_beyond_width =
