@@ -35,8 +35,8 @@ pub const NAME_BYTES_MAX: usize = 256;
 #[derive(Debug)]
 pub struct ClientHandle {
     id: u64,
-    peer: SocketAddr,
-    local: SocketAddr,
+    peer_address: SocketAddr,
+    local_address: SocketAddr,
     connected: Instant,
     stream: TcpStream,
     /// Set by `close`.
@@ -91,12 +91,12 @@ impl ClientHandle {
 
     /// The address that the client has connected to.
     pub(super) fn local_address(&self) -> SocketAddr {
-        self.local
+        self.local_address
     }
 
     /// The address that the client has connected from.
     pub(super) fn peer_address(&self) -> SocketAddr {
-        self.peer
+        self.peer_address
     }
 
     pub(super) fn stream(&self) -> &TcpStream {
@@ -273,8 +273,8 @@ impl ClientHandle {
             "id={} addr={} laddr={} name={} age={age} idle={idle} flags={} db={database} sub={channels} psub={patterns} ssub={shard_channels} \
              multi={} cmd={} user=default redir=-1 resp={version} lib-name={} lib-ver={}",
             self.id,
-            self.peer,
-            self.local,
+            self.peer_address,
+            self.local_address,
             info.name,
             if flags.is_empty() { "N" } else { &flags },
             queued_plus_one as i64 - 1,
@@ -298,10 +298,10 @@ impl Clients {
     pub(super) fn register(
         &self,
         stream: TcpStream,
-        peer: SocketAddr,
+        peer_address: SocketAddr,
         clients_max: usize,
     ) -> Result<Arc<ClientHandle>, TcpStream> {
-        let local = stream.local_addr().unwrap_or(peer);
+        let local_address = stream.local_addr().unwrap_or(peer_address);
         let now = Instant::now();
         let mut handles = self.handles.lock();
         if handles.len() >= clients_max {
@@ -318,8 +318,8 @@ impl Clients {
         };
         let handle = Arc::new(ClientHandle {
             id,
-            peer,
-            local,
+            peer_address,
+            local_address,
             connected: now,
             stream,
             closing: AtomicBool::new(false),
@@ -501,8 +501,8 @@ impl<'a> KillFilter<'a> {
         };
         self.client_type.is_none_or(|wanted| handle.has_type(wanted))
             && self.id.is_none_or(|id| i64::try_from(handle.id) == Ok(id))
-            && matches_address(self.address, handle.peer)
-            && matches_address(self.local_address, handle.local)
+            && matches_address(self.address, handle.peer_address)
+            && matches_address(self.local_address, handle.local_address)
             && !(self.skip_me && handle.id == caller.id)
     }
 }
@@ -542,8 +542,8 @@ pub fn valid_name(name: &[u8]) -> Option<&str> {
 pub(super) struct Referrals(pub(super) Arc<Mutex<BTreeMap<SocketAddr, bool>>>);
 
 impl Referrals {
-    /// Records that a Sentinel client was sent to the listener's address `local`.
-    pub(super) fn add(&self, local: SocketAddr) {
-        self.0.lock().insert(local, true);
+    /// Records that a Sentinel client was sent to the listener's address `local_address`.
+    pub(super) fn add(&self, local_address: SocketAddr) {
+        self.0.lock().insert(local_address, true);
     }
 }

@@ -36,7 +36,7 @@ use crate::system::ClientFile;
 /// are not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ConnectionKey {
-    pub(super) thread: usize,
+    pub(super) loop_index: usize,
     pub(super) index: usize,
     pub(super) id: u64,
 }
@@ -47,16 +47,16 @@ pub(super) enum Completion {
     /// The outcome for a deferred reply, from the shard or from `Shared::reply_later`.
     Answer(Token, Outcome),
     /// The listener's `Outbox` has pub/sub messages. They must be sent before the `Answer` that follows in the queue.
-    Publish,
+    OutboxFilled,
     /// A `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE` has finished.
     WaitFinished(ConnectionKey, WaitResult),
     /// A blocking command has ended.
-    Unblocked(ConnectionKey, Outcome),
+    BlockingFinished(ConnectionKey, Outcome),
     /// These connections may retry their held commands. Each was waiting either for the clients blocked on a key to be
     /// served, or for another event loop to end its batch of commands on such keys (see `waiting`).
     Resumed(Vec<ConnectionKey>),
     /// A shard lock that connections were waiting for has been released.
-    Unlocked,
+    ShardUnlocked,
     /// The accepting loop has assigned a new connection to this loop.
     Accepted(Box<(TcpStream, SocketAddr, ClientFile)>),
     /// Lines for the clients that run `MONITOR`.
@@ -249,7 +249,7 @@ impl Completions {
 /// lock is free.
 impl Wake for Completions {
     fn wake(self: Arc<Self>) {
-        self.push(Completion::Unlocked);
+        self.push(Completion::ShardUnlocked);
     }
 }
 
@@ -323,7 +323,7 @@ mod tests {
 
     /// A long answer, or more than one, stays queued for the event loop.
     #[test]
-    fn only_a_single_short_answer_is_taken_inline() {
+    fn another_thread_may_take_only_a_single_short_answer() {
         let poll = Poll::new().unwrap();
         let completions = Completions::new(poll.registry(), Source(0)).unwrap();
         let long = Answer::Bulk(vec![0; SHORT_ANSWER_BYTES_MAX + 1]);

@@ -112,8 +112,8 @@ pub(super) fn set(shared: &Shared, pairs: Arguments<'_>, replies: &mut Replies) 
         let given_name = pairs.at(index);
         let shown = shown(given_name);
         let matches_given_name = |name: &str| name.as_bytes().eq_ignore_ascii_case(given_name);
-        let known = settings.iter().find(|(name, _)| matches_given_name(name));
-        let parsed = match known {
+        let readable_setting = settings.iter().find(|(name, _)| matches_given_name(name));
+        let parsed = match readable_setting {
             Some((name, _)) if changes.iter().any(|(other, _)| other == name) => {
                 Err("duplicate parameter".into())
             }

@@ -108,7 +108,7 @@ pub(super) struct Connection {
     /// Whether the client has closed its side, or the socket has failed.
     hung_up: bool,
     /// Whether the connection is in the event loop's ready queue.
-    pub(super) queued: bool,
+    pub(super) is_in_ready_queue: bool,
     /// The deadline of the current state. When it passes, a held request is retried; in any other state the connection
     /// is dropped.
     pub(super) deadline: Option<Instant>,
@@ -139,7 +139,7 @@ impl Connection {
         file: ClientFile,
         tls: Option<Box<TlsSession>>,
     ) -> Self {
-        let key = ConnectionKey { thread: shared.loop_index, index, id: handle.id() };
+        let key = ConnectionKey { loop_index: shared.loop_index, index, id: handle.id() };
         Self {
             session: Session::new(shared, Arc::clone(&handle), key),
             handle,
@@ -149,7 +149,7 @@ impl Connection {
             // Start as readable, in case requests arrived before the socket was registered.
             readable: true,
             hung_up: false,
-            queued: false,
+            is_in_ready_queue: false,
             deadline: None,
             timer_at: None,
             replies_start: None,
@@ -320,8 +320,8 @@ impl Connection {
         self.replies_start = may_have_written.then_some(replies_start);
         // `Pause::Full` means that the session stopped early, whether for a full buffer or for a request that must
         // wait.
-        let has_more = pause == Pause::Full && self.session.blocking.is_none();
-        let waits_for_blocked_clients = self.session.precedence.end_tick(has_more);
+        let has_buffered_requests = pause == Pause::Full && self.session.blocking.is_none();
+        let waits_for_blocked_clients = self.session.precedence.end_tick(has_buffered_requests);
         self.state = match pause {
             Pause::Full if waits_for_blocked_clients => ConnectionState::Held,
             Pause::Drained if is_throttled => ConnectionState::Held,
@@ -331,7 +331,7 @@ impl Connection {
             Pause::Full => ConnectionState::Execute,
             Pause::Wait(wait) => ConnectionState::StartWait(wait),
             Pause::Close => {
-                self.session.end(shared);
+                self.session.end_subscriptions_and_monitoring(shared);
                 ConnectionState::Close
             }
         };
@@ -340,10 +340,10 @@ impl Connection {
 
     /// Delays this tick's replies until the journal is durable up to `position`, if its requests may have written. Call
     /// it after the batch has ended. Returns whether replies are delayed.
-    pub(super) fn hold_until_durable(&mut self, position: Option<Position>) -> bool {
+    pub(super) fn delay_until_durable(&mut self, position: Option<Position>) -> bool {
         match (self.replies_start.take(), position) {
             (Some(replies_start), Some(position)) => {
-                self.outgoing.hold(replies_start, position);
+                self.outgoing.add_sync_barrier(replies_start, position);
                 true
             }
             _ => false,
@@ -351,7 +351,7 @@ impl Connection {
     }
 
     /// Starts timing the commands of the tick that started at `began`. Call it after
-    /// [`Connection::hold_until_durable`].
+    /// [`Connection::delay_until_durable`].
     pub(super) fn start_timing(&mut self, began: Instant) {
         if let Some(class) = self.session.executed_class.take() {
             self.stopwatch.start(began, class, self.outgoing.barrier_count());
@@ -436,7 +436,7 @@ impl Connection {
     ) -> NextAction {
         // Once this client's writes are answered, serve the clients that are blocked on the written keys.
         if self.session.precedence.has_feeding_writes() && !self.outgoing.has_deferred() {
-            self.session.precedence.end_writes(&shared.waiting);
+            self.session.precedence.end_writes(&shared.blocked_clients);
         }
         if self.handle.is_closing() {
             return NextAction::Drop;
@@ -468,7 +468,7 @@ impl Connection {
         }
         if self.state == ConnectionState::Read {
             // Give the read buffer back to the pool while the connection waits for input.
-            self.requests.rest(&shared.inputs);
+            self.requests.rest(&shared.read_buffers);
         }
         if self.is_ready() {
             return NextAction::Serve;
@@ -483,7 +483,7 @@ impl Connection {
             ConnectionState::Block => NextAction::Block,
             ConnectionState::Close => match self.shut_down() {
                 Ok(()) => {
-                    self.requests.release(&shared.inputs);
+                    self.requests.release(&shared.read_buffers);
                     self.state = ConnectionState::Linger(LINGER_BYTES_MAX);
                     self.readable = true;
                     NextAction::Linger
@@ -567,12 +567,12 @@ impl Connection {
 
     /// Releases the connection's subscriptions, buffer and task.
     pub(super) fn end(&mut self, shared: &Shared) {
-        self.session.end(shared);
-        self.session.precedence.end_writes(&shared.waiting);
+        self.session.end_subscriptions_and_monitoring(shared);
+        self.session.precedence.end_writes(&shared.blocked_clients);
         if let Some(tls) = &mut self.tls {
             tls.close(self.handle.stream());
         }
-        self.requests.release(&shared.inputs);
+        self.requests.release(&shared.read_buffers);
         if let Some(wait_task) = self.wait_task.take() {
             // Cancel in the background, because the event loop must not wait.
             task::spawn(wait_task.cancel());

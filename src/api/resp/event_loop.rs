@@ -110,7 +110,7 @@ pub(super) struct EventLoop {
     /// The connections that have pub/sub or monitor messages to send.
     message_receivers: BTreeSet<usize>,
     /// Lets a batch wake this loop when a shard's lock is free, instead of blocking on the lock.
-    thread: EventThread,
+    event_thread: EventThread,
     /// Whether most connections of the last tick are waiting for a sync.
     mostly_awaits_sync: bool,
     /// The connection that each deferred reply belongs to.
@@ -145,7 +145,7 @@ impl EventLoop {
         let waker = Arc::clone(&shared.thread.completions).into();
         Ok(Self {
             failover: listener.is_some().then(spawn_failover),
-            thread: EventThread { waker, has_siblings: shared.threads.all().len() > 1 },
+            event_thread: EventThread { waker, has_siblings: shared.threads.all().len() > 1 },
             shared,
             registry,
             listener,
@@ -217,14 +217,14 @@ impl EventLoop {
                 Completion::Answer(token, outcome) => {
                     to_advance.extend(self.fill_deferred(token, outcome))
                 }
-                Completion::Publish => self.shared.send_published(),
+                Completion::OutboxFilled => self.shared.send_published(),
                 Completion::WaitFinished(key, result) => {
                     if let Some(connection) = connection_by_key(&mut self.connections, key) {
                         connection.on_wait_finished(&result, &mut self.reply_buffers);
                         self.advance(key.index);
                     }
                 }
-                Completion::Unblocked(key, outcome) => {
+                Completion::BlockingFinished(key, outcome) => {
                     if let Some(connection) = connection_by_key(&mut self.connections, key) {
                         connection.on_unblocked(&outcome, &mut self.reply_buffers);
                         self.advance(key.index);
@@ -239,7 +239,7 @@ impl EventLoop {
                         }
                     }
                 }
-                Completion::Unlocked => {
+                Completion::ShardUnlocked => {
                     for index in std::mem::take(&mut self.lock_waiters) {
                         if connection_at(&mut self.connections, index)
                             .is_some_and(Connection::resume)
@@ -360,7 +360,7 @@ impl EventLoop {
             self.timers.pop();
             let Some(connection) = connection_by_key(
                 &mut self.connections,
-                ConnectionKey { thread: self.shared.loop_index, index, id },
+                ConnectionKey { loop_index: self.shared.loop_index, index, id },
             ) else {
                 continue;
             };
@@ -393,14 +393,14 @@ impl EventLoop {
             let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
             };
-            connection.queued = false;
+            connection.is_in_ready_queue = false;
             served.push(index);
         }
         if served.is_empty() {
             self.served = served;
             return;
         }
-        let began = Instant::now();
+        let tick_began = Instant::now();
 
         let (has_requests, failed) = self.read_requests(&served);
         // Deliver queued messages first. Suppose that a publisher on another loop has got its reply, and a subscriber
@@ -411,7 +411,7 @@ impl EventLoop {
         for index in failed {
             self.drop_connection(index);
         }
-        self.send_replies(&served, position, began);
+        self.send_replies(&served, position, tick_began);
         served.clear();
         self.served = served;
 
@@ -433,7 +433,7 @@ impl EventLoop {
             let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
-            match connection.read(&self.shared.inputs) {
+            match connection.read(&self.shared.read_buffers) {
                 Ok(has_input) => *has_requests = has_input,
                 Err(error) => {
                     connection.fail(&error);
@@ -454,7 +454,7 @@ impl EventLoop {
     ) -> Option<Position> {
         let shared = &self.shared;
         let mut has_published = false;
-        let mut batch = Batch::new(replicas, Some(&self.thread));
+        let mut batch = Batch::new(replicas, Some(&self.event_thread));
         for (index, _) in served.iter().zip(has_requests).filter(|(_, has_requests)| **has_requests)
         {
             let Some(connection) = connection_at(&mut self.connections, *index) else {
@@ -473,7 +473,7 @@ impl EventLoop {
         }
         let position = batch.finish();
         // Let other event loops run their commands on keys that have blocked clients.
-        shared.waiting.end_batch(shared.loop_index);
+        shared.blocked_clients.end_batch(shared.loop_index);
         if has_published {
             shared.send_published();
         }
@@ -482,19 +482,19 @@ impl EventLoop {
     }
 
     /// Sends each connection's replies, or delays them until the journal is durable up to `position`.
-    fn send_replies(&mut self, served: &[usize], position: Option<Position>, began: Instant) {
+    fn send_replies(&mut self, served: &[usize], position: Option<Position>, tick_began: Instant) {
         let mut sync_waiter_count = 0;
         for &index in served {
             let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
             };
-            if connection.hold_until_durable(position)
+            if connection.delay_until_durable(position)
                 && let Some(position) = position
             {
                 self.sync_waiters.push_back((position, connection.key()));
                 sync_waiter_count += 1;
             }
-            connection.start_timing(began);
+            connection.start_timing(tick_began);
             self.advance(index);
         }
         self.mostly_awaits_sync = 2 * sync_waiter_count > served.len();
@@ -534,7 +534,7 @@ impl EventLoop {
         let node = self.shared.node().clone();
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
-        let mut interruptions = Interruptions::of(&connection.handle);
+        let mut interruptions = Interruptions::listen(&connection.handle);
         let target = connection.take_wait_target();
         connection.handle.set_blocked(true);
         connection.set_wait_task(task::spawn(async move {
@@ -566,9 +566,9 @@ impl EventLoop {
         };
         let Some(blocking) = connection.take_blocking() else { return };
         let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
-        let finished = blocking.start(self.shared.node().clone(), &self.shared.waiting);
+        let finished = blocking.start(self.shared.node().clone(), &self.shared.blocked_clients);
         connection.set_wait_task(task::spawn(async move {
-            completions.push(Completion::Unblocked(key, finished.await))
+            completions.push(Completion::BlockingFinished(key, finished.await))
         }));
         if connection.hung_up_while_waiting() {
             self.set_deadline(index, Instant::now() + HALF_CLOSE_GRACE);
@@ -580,7 +580,7 @@ impl EventLoop {
     /// Adds a connection to the ready queue, unless it is already queued.
     fn enqueue_ready(&mut self, index: usize) {
         if let Some(connection) = connection_at(&mut self.connections, index)
-            && !std::mem::replace(&mut connection.queued, true)
+            && !std::mem::replace(&mut connection.is_in_ready_queue, true)
         {
             self.ready_queue.push_back(index);
         }
@@ -614,7 +614,7 @@ impl EventLoop {
         for token in connection.outgoing.deferred_tokens() {
             self.deferred.remove(&token);
         }
-        if connection.queued {
+        if connection.is_in_ready_queue {
             // The index may be reused for another connection before it is dequeued.
             self.ready_queue.retain(|queued| *queued != index);
         }

@@ -44,8 +44,8 @@ enum Health {
 /// The failover state last announced to the clients at one address of the listener.
 struct FailoverState {
     /// The master that clients were last told of, or this node at first.
-    stable_master: PeerListener,
-    /// Since when this node has reported another master than `stable_master`, or none.
+    announced_master: PeerListener,
+    /// Since when this node has reported another master than `announced_master`, or none.
     master_differs_since: Option<Instant>,
     peers: BTreeMap<NodeId, Peer>,
 }
@@ -69,19 +69,19 @@ pub(super) async fn run(shared: Arc<Shared>) {
         node.redis().learn_listeners().await;
         node.redis().check_shards().await;
         let subscribers_by_address = subscribers_by_address(&shared);
-        states.retain(|local, _| subscribers_by_address.contains_key(local));
-        for (local, subscribers) in subscribers_by_address {
+        states.retain(|local_address, _| subscribers_by_address.contains_key(local_address));
+        for (local_address, subscribers) in subscribers_by_address {
             let needs_peers = !subscribers.is_empty();
-            let view = SentinelView::collect(node, local, needs_peers).await;
+            let view = SentinelView::collect(node, local_address, needs_peers).await;
             let state = states
-                .entry(local)
+                .entry(local_address)
                 .or_insert_with(|| FailoverState::new(view.this, node.redis().recent_listeners()));
             let now = Instant::now();
             let mut old_masters =
                 state.failed_peers(now, &view, |peer| node.redis().has_link(peer));
             old_masters.extend(state.replaced_master(now, &view));
             if state.is_demoted(now, &view) {
-                disconnect_clients(&shared, local, &subscribers);
+                disconnect_clients(&shared, local_address, &subscribers);
             }
             if let Some(new_master) = view.master().filter(|_| !old_masters.is_empty()) {
                 let messages: Vec<_> = old_masters
@@ -130,18 +130,18 @@ fn switch_master_messages(
     })
 }
 
-/// Closes the connections at `local`, except `subscribers`, if Sentinel clients were sent there since the last call.
+/// Closes the connections at `local_address`, except `subscribers`, if Sentinel clients were sent there since the last call.
 /// Ordinary clients are closed too, because they cannot be told apart from Sentinel clients.
-fn disconnect_clients(shared: &Shared, local: SocketAddr, subscribers: &[ConnectionKey]) {
+fn disconnect_clients(shared: &Shared, local_address: SocketAddr, subscribers: &[ConnectionKey]) {
     let had_referrals =
-        shared.clients().referrals.0.lock().get_mut(&local).is_some_and(std::mem::take);
+        shared.clients().referrals.0.lock().get_mut(&local_address).is_some_and(std::mem::take);
     if !had_referrals {
         return;
     }
     let spared: BTreeSet<u64> = subscribers.iter().map(|key| key.id).collect();
     let count = shared
         .clients()
-        .close_where(|it| it.local_address() == local && !spared.contains(&it.id()));
+        .close_where(|it| it.local_address() == local_address && !spared.contains(&it.id()));
     if count > 0 {
         shared.threads.broadcast(|| Completion::Killed);
         log::warn!(
@@ -168,7 +168,7 @@ impl FailoverState {
         let peer =
             |(node, address)| (node, Peer { address, health: Health::Unready, worse_since: None });
         let peers = recent.into_iter().map(peer).collect();
-        Self { stable_master: this, master_differs_since: None, peers }
+        Self { announced_master: this, master_differs_since: None, peers }
     }
 
     /// Returns the addresses of the peers whose health has dropped, and stayed below the master's for `DOWN_AFTER`.
@@ -205,21 +205,21 @@ impl FailoverState {
 
     /// Returns the previous master's address, once this node has reported another master for long enough.
     fn replaced_master(&mut self, now: Instant, view: &SentinelView) -> Option<SocketAddr> {
-        if view.master().is_some_and(|master| master.node == self.stable_master.node) {
+        if view.master().is_some_and(|master| master.node == self.announced_master.node) {
             self.master_differs_since = None;
             return None;
         }
         let is_settled = has_lasted(&mut self.master_differs_since, now);
         let new_master = view.master().filter(|_| is_settled)?;
         self.master_differs_since = None;
-        Some(std::mem::replace(&mut self.stable_master, new_master).address)
+        Some(std::mem::replace(&mut self.announced_master, new_master).address)
     }
 
     /// Whether this node does not report itself as the master. If clients were last told that it is the master, the
     /// change must also have lasted for `DOWN_AFTER`.
     fn is_demoted(&self, now: Instant, view: &SentinelView) -> bool {
         let is_master = view.master().is_some_and(|master| master.node == view.this.node);
-        let was_master = self.stable_master.node == view.this.node;
+        let was_master = self.announced_master.node == view.this.node;
         let mut differs_since = self.master_differs_since;
         !is_master && (!was_master || has_lasted(&mut differs_since, now))
     }

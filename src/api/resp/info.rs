@@ -212,8 +212,8 @@ fn write_keyspace(lines: &mut Lines, shared: &Shared) {
 fn write_mode(lines: &mut Lines, handle: &ClientHandle, mode: &str) {
     lines.line("mode", mode);
     // `reads` describes this connection. Local reads may return older data than other clients have seen.
-    let is_local = handle.reads_locally() || mode != "strong";
-    lines.line("reads", if is_local { "local" } else { "linearizable" });
+    let has_local_reads = handle.reads_locally() || mode != "strong";
+    lines.line("reads", if has_local_reads { "local" } else { "linearizable" });
 }
 
 /// Writes the section on the replicated log and the mode.

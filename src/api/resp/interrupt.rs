@@ -19,7 +19,7 @@ pub(super) struct Interruptions {
 
 impl Interruptions {
     /// Starts receiving the client's interruptions.
-    pub(super) fn of(handle: &Arc<ClientHandle>) -> Self {
+    pub(super) fn listen(handle: &Arc<ClientHandle>) -> Self {
         let (sender, requests) = channel::unbounded();
         handle.begin_wait(sender);
         Self { handle: Arc::clone(handle), requests, received: None }

@@ -165,9 +165,9 @@ fn create_loop_states(
     let (subscriptions, notify, clients, watch_channels) = Default::default();
     let outbox = Arc::<Outbox>::default();
     let (slowlog, monitors, thresholds) = Default::default();
-    let inputs = Buffers::new();
+    let read_buffers = Buffers::new();
     let node_events = forward_node_events(node, threads, &subscriptions, &notify);
-    let waiting = BlockedClients::new(node.clone(), Arc::clone(threads));
+    let blocked_clients = BlockedClients::new(node.clone(), Arc::clone(threads));
     let rate = Arc::new(Rate::new(Instant::now()));
     let clients_max = Arc::new(settings.clients_max.into());
     let loops = threads.all().iter().enumerate().map(|(loop_index, thread)| {
@@ -177,14 +177,14 @@ fn create_loop_states(
         // Called on the thread that delivers an outcome. Afterwards that thread wakes `shared_loop`.
         let on_outcome = move |token, mut outcome| {
             if loop_outbox.add_outcome(token, &mut outcome) {
-                queue.push_without_wake(Completion::Publish);
+                queue.push_without_wake(Completion::OutboxFilled);
             }
             queue.push_without_wake(Completion::Answer(token, outcome));
         };
         let shared = Shared {
             thread: Arc::clone(thread),
             loop_index,
-            inputs: inputs.sibling(),
+            read_buffers: read_buffers.sibling(),
             answers: node
                 .host()
                 .pending
@@ -201,7 +201,7 @@ fn create_loop_states(
             watch_channels: Arc::clone(&watch_channels),
             clients_max: Arc::clone(&clients_max),
             rate: Arc::clone(&rate),
-            waiting: Arc::clone(&waiting),
+            blocked_clients: Arc::clone(&blocked_clients),
             slowlog: Arc::clone(&slowlog),
             monitors: Arc::clone(&monitors),
             thresholds: Arc::clone(&thresholds),

@@ -25,7 +25,7 @@ const BUFFER_BYTES_MAX: usize = 128 * 1024;
 /// A point in the output past which nothing may be sent yet.
 #[derive(Debug)]
 struct ReplyBarrier {
-    /// The barrier's byte offset in `held`.
+    /// The barrier's byte offset in `unreleased`.
     offset: usize,
     state: BarrierState,
 }
@@ -33,9 +33,9 @@ struct ReplyBarrier {
 #[derive(Debug)]
 enum BarrierState {
     /// Waits until the journal is durable up to this position.
-    Durable(Position),
+    AwaitingSync(Position),
     /// Waits for the shard's outcome.
-    Answer(DeferredReply),
+    AwaitingOutcome(DeferredReply),
     /// The outcome has arrived, and this is its encoded reply.
     Answered(Vec<u8>),
 }
@@ -48,7 +48,7 @@ pub(super) struct Outgoing {
     sent_bytes: usize,
     /// The encoded replies, except deferred ones. The first `copied_bytes` bytes have already been copied to
     /// `released`.
-    held: Replies,
+    unreleased: Replies,
     copied_bytes: usize,
     barriers: VecDeque<ReplyBarrier>,
     retry_guard: RetryGuard,
@@ -58,22 +58,22 @@ impl Outgoing {
     /// Returns the buffer to write replies into, and takes one from the pool `buffers` if necessary. Call
     /// [`Outgoing::add_deferred_barriers`] afterwards.
     pub(super) fn replies(&mut self, buffers: &mut Vec<Vec<u8>>) -> &mut Replies {
-        self.held.borrow_buffer(|| buffers.pop().unwrap_or_default());
-        &mut self.held
+        self.unreleased.borrow_buffer(|| buffers.pop().unwrap_or_default());
+        &mut self.unreleased
     }
 
     /// Returns the position of the next reply.
     pub(super) fn cursor(&self) -> OutputCursor {
-        OutputCursor { offset: self.held.len(), barrier: self.barriers.len() }
+        OutputCursor { offset: self.unreleased.len(), barrier: self.barriers.len() }
     }
 
     /// Adds a barrier for each newly deferred reply, and passes its token to `on_deferred`.
     pub(super) fn add_deferred_barriers(&mut self, mut on_deferred: impl FnMut(Token)) {
-        for deferred in self.held.take_deferred() {
+        for deferred in self.unreleased.take_deferred() {
             on_deferred(deferred.token);
             self.barriers.push_back(ReplyBarrier {
                 offset: deferred.offset,
-                state: BarrierState::Answer(deferred),
+                state: BarrierState::AwaitingOutcome(deferred),
             });
         }
     }
@@ -90,21 +90,21 @@ impl Outgoing {
     }
 
     /// Delays the replies written since `cursor` until the journal is durable up to `position`.
-    pub(super) fn hold(&mut self, cursor: OutputCursor, position: Position) {
+    pub(super) fn add_sync_barrier(&mut self, cursor: OutputCursor, position: Position) {
         let barrier =
-            ReplyBarrier { offset: cursor.offset, state: BarrierState::Durable(position) };
+            ReplyBarrier { offset: cursor.offset, state: BarrierState::AwaitingSync(position) };
         self.barriers.insert(cursor.barrier.min(self.barriers.len()), barrier);
     }
 
     /// Fills in a deferred reply with its outcome. Returns the encoded reply, or nothing if no reply awaits this token.
     pub(super) fn fill_deferred(&mut self, token: Token, outcome: Outcome) -> &[u8] {
         let awaits_token = |barrier: &&mut ReplyBarrier| match &barrier.state {
-            BarrierState::Answer(deferred) => deferred.token == token,
+            BarrierState::AwaitingOutcome(deferred) => deferred.token == token,
             _ => false,
         };
         let Some(barrier) = self.barriers.iter_mut().find(awaits_token) else { return &[] };
         let previous = std::mem::replace(&mut barrier.state, BarrierState::Answered(Vec::new()));
-        let BarrierState::Answer(deferred) = previous else { return &[] };
+        let BarrierState::AwaitingOutcome(deferred) = previous else { return &[] };
         barrier.state = BarrierState::Answered(deferred.write(outcome));
         match &barrier.state {
             BarrierState::Answered(reply) => reply,
@@ -117,7 +117,7 @@ impl Outgoing {
     pub(super) fn release(&mut self, durable: Position) {
         while let Some(barrier) = self.barriers.front_mut() {
             let reply = match &mut barrier.state {
-                BarrierState::Durable(position) if *position <= durable => Vec::new(),
+                BarrierState::AwaitingSync(position) if *position <= durable => Vec::new(),
                 BarrierState::Answered(bytes) => std::mem::take(bytes),
                 _ => break,
             };
@@ -130,15 +130,15 @@ impl Outgoing {
             Some(barrier) => {
                 let offset = barrier.offset;
                 self.release_up_to(offset);
-                self.compact_held();
+                self.compact_unreleased();
             }
             // Nothing waits and nothing is unsent, so release the whole buffer without copying it.
             None if self.released.is_empty() && self.copied_bytes == 0 => {
-                self.held.swap_buffer(&mut self.released);
+                self.unreleased.swap_buffer(&mut self.released);
             }
             None => {
-                self.release_up_to(self.held.len());
-                self.held.clear();
+                self.release_up_to(self.unreleased.len());
+                self.unreleased.clear();
                 self.copied_bytes = 0;
             }
         }
@@ -147,15 +147,15 @@ impl Outgoing {
     /// Copies the unreleased bytes before offset `end` to `released`.
     fn release_up_to(&mut self, end: usize) {
         self.released.extend_from_slice(
-            self.held.as_bytes().get(self.copied_bytes..end).unwrap_or_default(),
+            self.unreleased.as_bytes().get(self.copied_bytes..end).unwrap_or_default(),
         );
         self.copied_bytes = end;
     }
 
     /// Drops the prefix of `unreleased` that has been copied to `released`, once it is large.
-    fn compact_held(&mut self) {
+    fn compact_unreleased(&mut self) {
         if self.copied_bytes >= COMPACTION_BYTES {
-            self.held.remove_front(self.copied_bytes);
+            self.unreleased.remove_front(self.copied_bytes);
             self.barriers.iter_mut().for_each(|barrier| barrier.offset -= self.copied_bytes);
             self.copied_bytes = 0;
         }
@@ -200,19 +200,19 @@ impl Outgoing {
 
     /// Returns the number of unsent bytes.
     pub(super) fn unsent_bytes(&self) -> usize {
-        self.released.len() - self.sent_bytes + self.held.len() - self.copied_bytes
+        self.released.len() - self.sent_bytes + self.unreleased.len() - self.copied_bytes
     }
 
     /// Whether no replies are unsent or deferred.
     pub(super) fn is_empty(&self) -> bool {
-        self.released.is_empty() && self.barriers.is_empty() && self.held.is_empty()
+        self.released.is_empty() && self.barriers.is_empty() && self.unreleased.is_empty()
     }
 
     /// Whether more requests may execute: all released bytes are sent, and the replies behind barriers are within their
     /// limits.
     pub(super) fn has_room(&self, bytes_max: usize) -> bool {
         self.released.is_empty()
-            && self.held.len() < bytes_max
+            && self.unreleased.len() < bytes_max
             && self.barriers.len() < BARRIERS_MAX
     }
 
@@ -229,7 +229,7 @@ impl Outgoing {
     /// Returns the tokens of the deferred replies that still lack their outcomes.
     pub(super) fn deferred_tokens(&self) -> impl Iterator<Item = Token> {
         self.barriers.iter().filter_map(|barrier| match &barrier.state {
-            BarrierState::Answer(deferred) => Some(deferred.token),
+            BarrierState::AwaitingOutcome(deferred) => Some(deferred.token),
             _ => None,
         })
     }
@@ -245,8 +245,8 @@ impl Outgoing {
         if self.released.is_empty() {
             give_back(std::mem::take(&mut self.released));
         }
-        if self.held.is_empty() {
-            give_back(self.held.take_buffer());
+        if self.unreleased.is_empty() {
+            give_back(self.unreleased.take_buffer());
             if self.barriers.capacity() > 0 && self.barriers.is_empty() {
                 self.barriers = VecDeque::new();
             }
@@ -306,7 +306,7 @@ mod tests {
         replies.reserve(Token(2), write_outcome);
         replies.simple("c");
         outgoing.add_deferred_barriers(|token| awaited.push(token));
-        outgoing.hold(cursor, Position(7));
+        outgoing.add_sync_barrier(cursor, Position(7));
         assert_eq!(awaited, [Token(1), Token(2)]);
         assert_eq!(release_and_send(&mut outgoing, 6), "+a\r\n");
         outgoing.fill_deferred(Token(2), count_outcome(0));
@@ -333,13 +333,13 @@ mod tests {
             let text = "x".repeat(500);
             let cursor = outgoing.cursor();
             outgoing.replies(&mut buffers).simple(&text);
-            outgoing.hold(cursor, Position(number));
+            outgoing.add_sync_barrier(cursor, Position(number));
             expected += &format!("+{text}\r\n");
             if number >= 3 {
                 received += &release_and_send(&mut outgoing, number - 3);
             }
         }
-        assert!(outgoing.held.len() < 2 * COMPACTION_BYTES);
+        assert!(outgoing.unreleased.len() < 2 * COMPACTION_BYTES);
         received += &release_and_send(&mut outgoing, 200);
         assert!(received == expected);
     }

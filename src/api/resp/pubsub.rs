@@ -375,7 +375,7 @@ mod tests {
             let kind =
                 if rng.bool() { SubscriptionKind::Channel } else { SubscriptionKind::Pattern };
             let name = Name::from(&b"abcdef"[..rng.usize(0..6)]);
-            let key = ConnectionKey { thread: 0, index: 0, id: rng.u64(0..4) };
+            let key = ConnectionKey { loop_index: 0, index: 0, id: rng.u64(0..4) };
             let entry = (kind == SubscriptionKind::Channel, name.clone(), key.id);
             if model.contains(&entry) {
                 table.remove(kind, &name, key);
@@ -395,7 +395,7 @@ mod tests {
         for (is_channel, name, id) in model {
             let kind =
                 if is_channel { SubscriptionKind::Channel } else { SubscriptionKind::Pattern };
-            table.remove(kind, &name, ConnectionKey { thread: 0, index: 0, id });
+            table.remove(kind, &name, ConnectionKey { loop_index: 0, index: 0, id });
         }
         assert_eq!((table.bytes, table.channels.len(), table.patterns.len()), (0, 0, 0));
     }

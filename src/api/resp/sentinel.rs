@@ -38,14 +38,17 @@ pub(super) struct SentinelView {
 }
 
 impl SentinelView {
-    /// Builds the view for a client that has connected to the address `local`. A ready node queries its peers only if
+    /// Builds the view for a client that has connected to the address `local_address`. A ready node queries its peers only if
     /// `needs_peers` is set, because a peer that has just died would delay the reply.
-    pub(super) async fn collect(node: &Node, local: SocketAddr, needs_peers: bool) -> Self {
+    pub(super) async fn collect(node: &Node, local_address: SocketAddr, needs_peers: bool) -> Self {
         let is_ready = node.redis().is_ready_for_clients().await;
-        let this =
-            PeerListener { node: node.id(), address: node.redis().own_listener(local), is_ready };
+        let this = PeerListener {
+            node: node.id(),
+            address: node.redis().own_listener(local_address),
+            is_ready,
+        };
         let peers = if needs_peers || !is_ready {
-            node.redis().peer_listeners(local).await
+            node.redis().peer_listeners(local_address).await
         } else {
             Vec::new()
         };
@@ -66,10 +69,10 @@ pub(super) fn master_names(node: &Node) -> Vec<String> {
     names
 }
 
-/// Answers a subcommand other than `HELP`, for a client that has connected to `local`.
+/// Answers a subcommand other than `HELP`, for a client that has connected to `local_address`.
 pub(super) fn answer(
     shared: &Shared,
-    local: SocketAddr,
+    local_address: SocketAddr,
     command: &Command,
     arguments: Arguments<'_>,
     replies: &mut Replies,
@@ -88,11 +91,11 @@ pub(super) fn answer(
     let referrals = shared.clients().referrals.clone();
     shared.reply_later(replies, async move {
         let needs_peers = matches!(subcommand, "replicas" | "slaves" | "sentinels");
-        let view = SentinelView::collect(&node, local, needs_peers).await;
+        let view = SentinelView::collect(&node, local_address, needs_peers).await;
         let asks_for_master = !needs_peers && subcommand != "ckquorum";
         if asks_for_master && view.master() == Some(view.this) {
             // Remember to disconnect the clients at this address if this node stops being the master.
-            referrals.add(local);
+            referrals.add(local_address);
         }
         build_answer(&node, subcommand, &names, &view)
     });

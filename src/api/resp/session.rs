@@ -208,7 +208,7 @@ impl Session {
     }
 
     /// Called on a disconnect or `RESET`.
-    pub(super) fn end(&mut self, shared: &Shared) {
+    pub(super) fn end_subscriptions_and_monitoring(&mut self, shared: &Shared) {
         shared.subscriptions.remove_client(self.key, &self.handle, &mut self.subscribed);
         shared.monitors.set_monitoring(self.key, false);
     }
@@ -500,7 +500,7 @@ impl Session {
             return SessionFlow::Continue;
         }
         let call = Call { command, arguments };
-        let has_blocked_clients = !shared.waiting.is_empty();
+        let has_blocked_clients = !shared.blocked_clients.is_empty();
         if has_blocked_clients && !self.may_run_now(shared, call) {
             return SessionFlow::Retry;
         }
@@ -592,7 +592,7 @@ impl Session {
         blocking::may_block(call.command, call.arguments)
             || is_stale_read
             || self.precedence.admit(
-                &shared.waiting,
+                &shared.blocked_clients,
                 self.key,
                 self.handle.database(),
                 call,
@@ -835,7 +835,7 @@ impl Session {
         self.protocol = Protocol::Resp2;
         self.reply_mode = ReplyMode::On;
         self.transaction = Transaction::default();
-        self.end(shared);
+        self.end_subscriptions_and_monitoring(shared);
         replies.speak(Protocol::Resp2);
         replies.simple("RESET");
     }

@@ -40,7 +40,7 @@ pub struct Shared {
     pub(super) thread: Arc<Thread>,
     pub(super) loop_index: usize,
     /// This loop's own pool.
-    pub(super) inputs: Buffers,
+    pub(super) read_buffers: Buffers,
     /// Issues the tokens of requests whose outcomes arrive later, and delivers those outcomes to this loop.
     pub(super) answers: Arc<Answers>,
 
@@ -62,7 +62,7 @@ pub struct Shared {
     /// The rate of commands, for `INFO`.
     pub(super) rate: Arc<Rate>,
     /// The clients that are blocked in `BLPOP` and similar commands.
-    pub(super) waiting: Arc<BlockedClients>,
+    pub(super) blocked_clients: Arc<BlockedClients>,
     pub(super) slowlog: Arc<SlowLog>,
     pub(super) monitors: Arc<Monitors>,
     /// Redis' encoding settings, which are only remembered.

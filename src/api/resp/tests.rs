@@ -575,7 +575,7 @@ fn disconnecting_ends_a_wait() {
 /// In strong mode, the thread that delivers a single short answer sends the reply itself (see `shared_loop`). It must
 /// then wake the listener thread for the requests that are buffered behind that reply.
 #[test]
-fn requests_behind_an_inline_reply_are_resumed() {
+fn requests_behind_a_direct_reply_are_resumed() {
     let (_nodes, listeners) = pubsub_tests::strong_pair();
     for listener in &listeners {
         let mut client = Client::connect(listener);

@@ -77,7 +77,7 @@ impl Threads {
     /// Makes these connections retry their held commands. Each was waiting either for blocked clients to be served, or
     /// for another event loop to end its batch (see `waiting`).
     pub(super) fn resume(&self, keys: &[ConnectionKey]) {
-        for same_loop in keys.chunk_by(|one, next| one.thread == next.thread) {
+        for same_loop in keys.chunk_by(|one, next| one.loop_index == next.loop_index) {
             let thread = &self.all[same_loop[0].thread];
             thread.completions.push(Completion::Resumed(same_loop.to_vec()));
         }

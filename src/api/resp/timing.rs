@@ -19,21 +19,21 @@ struct Measurement {
     class: CommandClass,
     /// How many of the connection's barriers must end before the last reply may be sent. Each *barrier* is a wait for a
     /// journal sync or for an outcome (see `outgoing`).
-    waits: usize,
+    barriers: usize,
 }
 
 impl Stopwatch {
     /// Starts a measurement, unless one is running. `barriers` is the number of barriers that the connection has now.
-    pub(super) fn start(&mut self, began: Instant, class: CommandClass, waits: usize) {
-        self.0.get_or_insert(Measurement { began, class, waits });
+    pub(super) fn start(&mut self, began: Instant, class: CommandClass, barriers: usize) {
+        self.0.get_or_insert(Measurement { began, class, barriers });
     }
 
     /// Subtracts the barriers that have just ended, which are always the oldest, and records the latency once none is
     /// left.
-    pub(super) fn advance(&mut self, ended_waits: usize, latency: &CommandLatency) {
+    pub(super) fn advance(&mut self, ended_barriers: usize, latency: &CommandLatency) {
         let Some(measurement) = &mut self.0 else { return };
-        measurement.waits = measurement.waits.saturating_sub(ended_waits);
-        if measurement.waits == 0 {
+        measurement.barriers = measurement.barriers.saturating_sub(ended_barriers);
+        if measurement.barriers == 0 {
             latency.observe(measurement.class, measurement.began.elapsed());
             self.0 = None;
         }

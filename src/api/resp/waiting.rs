@@ -80,7 +80,7 @@ pub(super) enum AttemptResult {
 
 /// A client's entry in the wait queues. Dropping it removes the client.
 pub(super) struct WaitQueueEntry {
-    waiting: Arc<BlockedClients>,
+    blocked_clients: Arc<BlockedClients>,
     arrival: ArrivalNumber,
     /// The filter buckets in which this client is counted.
     buckets: Vec<usize>,
@@ -121,7 +121,7 @@ impl BlockedClients {
     }
 
     /// Adds a client behind the other waiters and schedules its first attempt.
-    pub(super) fn join(self: &Arc<Self>, command: BlockingCommand) -> WaitQueueEntry {
+    pub(super) fn add_waiter(self: &Arc<Self>, command: BlockingCommand) -> WaitQueueEntry {
         let (arguments, database) =
             (command.argument_list().to_owned_arguments(), command.database());
         let mut awaited = Call::new(arguments.arguments()).map(awaited_keys).unwrap_or_default();
@@ -136,8 +136,9 @@ impl BlockedClients {
         }
         let keys = awaited.into_iter().map(|(key, class)| (database.stored(key).into(), class));
         let (sender, results) = channel::unbounded();
-        let arrival = self.update(|table| table.join(Arc::new(command), keys.collect(), sender));
-        WaitQueueEntry { waiting: Arc::clone(self), arrival, buckets, results }
+        let arrival =
+            self.update(|table| table.add_waiter(Arc::new(command), keys.collect(), sender));
+        WaitQueueEntry { blocked_clients: Arc::clone(self), arrival, buckets, results }
     }
 
     #[inline]
@@ -149,9 +150,9 @@ impl BlockedClients {
     /// is resumed when that loop's batch ends.
     fn try_become_owner(&self, client: ConnectionKey) -> bool {
         let mut awaiting_owner = self.awaiting_owner.lock();
-        let is_free = [NO_OWNER, client.thread].contains(&self.owner.load(Ordering::Relaxed));
+        let is_free = [NO_OWNER, client.loop_index].contains(&self.owner.load(Ordering::Relaxed));
         if is_free {
-            self.owner.store(client.thread, Ordering::Relaxed);
+            self.owner.store(client.loop_index, Ordering::Relaxed);
         } else if !awaiting_owner.contains(&client) {
             awaiting_owner.push(client);
         }
@@ -160,8 +161,8 @@ impl BlockedClients {
 
     /// Releases ownership, once an event loop has submitted all commands that were admitted.
     #[inline]
-    pub(super) fn end_batch(&self, thread: usize) {
-        if self.owner.load(Ordering::Relaxed) == thread {
+    pub(super) fn end_batch(&self, loop_index: usize) {
+        if self.owner.load(Ordering::Relaxed) == loop_index {
             let mut awaiting_owner = self.awaiting_owner.lock();
             self.owner.store(NO_OWNER, Ordering::Relaxed);
             self.threads.resume(&std::mem::take(&mut *awaiting_owner));
@@ -203,12 +204,12 @@ impl WaitQueueEntry {
 
     /// Requests another attempt.
     pub(super) fn wake(&self) {
-        self.waiting.update(|table| table.wake(self.arrival));
+        self.blocked_clients.update(|table| table.wake(self.arrival));
     }
 
     /// Stops waiting. Returns the outcome if an attempt already in flight serves the client.
-    pub(super) async fn leave(&self) -> Option<Outcome> {
-        self.waiting.update(|table| table.leave(self.arrival));
+    pub(super) async fn stop_waiting(&self) -> Option<Outcome> {
+        self.blocked_clients.update(|table| table.remove_after_attempt(self.arrival));
         loop {
             if let AttemptResult::Done(outcome) = self.next_result().await? {
                 return Some(outcome);
@@ -219,10 +220,10 @@ impl WaitQueueEntry {
 
 impl Drop for WaitQueueEntry {
     fn drop(&mut self) {
-        let waiting = &self.waiting;
-        waiting.update(|table| table.leave(self.arrival));
-        let bucket_counters = self.buckets.iter().map(|index| &waiting.buckets[*index]);
-        for counter in bucket_counters.chain([&waiting.waiter_count]) {
+        let blocked_clients = &self.blocked_clients;
+        blocked_clients.update(|table| table.remove_after_attempt(self.arrival));
+        let bucket_counters = self.buckets.iter().map(|index| &blocked_clients.buckets[*index]);
+        for counter in bucket_counters.chain([&blocked_clients.waiter_count]) {
             counter.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -233,7 +234,7 @@ impl Precedence {
     /// owner's batch ends. `queued` are the commands that an `EXEC` would execute.
     pub(super) fn admit<'a>(
         &mut self,
-        waiting: &BlockedClients,
+        blocked_clients: &BlockedClients,
         client: ConnectionKey,
         database: Database,
         call: Call<'_, 'a>,
@@ -241,13 +242,13 @@ impl Precedence {
     ) -> bool {
         let mut touched = TouchedKeys::default();
         match call.command.verb {
-            Verb::Exec => queued.for_each(|call| touched.add(waiting, call)),
-            _ => touched.add(waiting, call),
+            Verb::Exec => queued.for_each(|call| touched.add(blocked_clients, call)),
+            _ => touched.add(blocked_clients, call),
         }
         if touched.keys.is_empty() && !touched.affects_all_keys {
             return true;
         }
-        let mut table = waiting.table.lock();
+        let mut table = blocked_clients.table.lock();
         let databases = || {
             Database::all().filter(|candidate| touched.spans_databases || *candidate == database)
         };
@@ -258,7 +259,7 @@ impl Precedence {
             touched.keys.iter().copied().flat_map(stored_names).collect()
         };
         let (arrival, append) = (self.arrival.unwrap_or(table.next_arrival()), append_of(call));
-        self.is_held = !waiting.try_become_owner(client)
+        self.is_held = !blocked_clients.try_become_owner(client)
             || names.iter().any(|name| table.hold_if_needed(name, arrival, client, append));
         if self.is_held {
             self.arrival = Some(arrival);
@@ -272,8 +273,8 @@ impl Precedence {
     /// Ends the connection's part in an iteration of the event loop, and returns whether its last command was held.
     /// `has_buffered_requests` says whether the same pipeline continues in the next iteration. If it does not,
     /// `arrival` is cleared, so that the client's next pipeline waits for all clients that have blocked by then.
-    pub(super) fn end_tick(&mut self, has_more: bool) -> bool {
-        self.arrival = self.arrival.filter(|_| has_more);
+    pub(super) fn end_tick(&mut self, has_buffered_requests: bool) -> bool {
+        self.arrival = self.arrival.filter(|_| has_buffered_requests);
         std::mem::take(&mut self.is_held)
     }
 
@@ -285,9 +286,9 @@ impl Precedence {
 
     /// Schedules rounds for the keys that the connection may have fed. Call it when its writes are answered or it
     /// closes.
-    pub(super) fn end_writes(&mut self, waiting: &Arc<BlockedClients>) {
+    pub(super) fn end_writes(&mut self, blocked_clients: &Arc<BlockedClients>) {
         if self.has_feeding_writes() {
-            waiting.update(|table| table.end_write(std::mem::take(&mut self.feeding)));
+            blocked_clients.update(|table| table.end_write(std::mem::take(&mut self.feeding)));
         }
     }
 }
@@ -306,10 +307,10 @@ struct TouchedKeys<'a> {
 
 impl<'a> TouchedKeys<'a> {
     #[inline]
-    fn add(&mut self, waiting: &BlockedClients, call: Call<'_, 'a>) {
+    fn add(&mut self, blocked_clients: &BlockedClients, call: Call<'_, 'a>) {
         let (command, count_before) = (call.command, self.keys.len());
         for key in call.keys().into_iter().flatten() {
-            if waiting.buckets[waiting.bucket(key)].load(Ordering::Relaxed) > 0 {
+            if blocked_clients.buckets[blocked_clients.bucket(key)].load(Ordering::Relaxed) > 0 {
                 self.keys.push(key);
             }
         }

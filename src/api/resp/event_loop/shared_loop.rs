@@ -62,7 +62,7 @@ impl SharedEventLoop {
 
     /// Sends a reply from the calling thread, if a single short answer is all that is queued. Returns whether the
     /// listener thread may stay parked.
-    fn try_run_inline(&self) -> bool {
+    fn try_reply_directly(&self) -> bool {
         let mut guard = self.event_loop.try_lock();
         let Some(Some(event_loop)) = guard.as_deref_mut() else { return false };
         let Some((token, reply)) = self.completions.take_single_short_answer() else {
@@ -80,7 +80,7 @@ impl SharedEventLoop {
 
 impl Wake for SharedEventLoop {
     fn wake(self: Arc<Self>) {
-        if !self.try_run_inline() {
+        if !self.try_reply_directly() {
             self.completions.unpark();
         }
     }

@@ -65,7 +65,7 @@ fn encode(request: &[Vec<u8>]) -> Vec<u8> {
 
 /// Generates a mix of valid and invalid protocol fragments, to reach the decoder's edge cases.
 fn protocol_fragments() -> impl Strategy<Value = Vec<u8>> {
-    let piece = prop_oneof![
+    let fragment = prop_oneof![
         vec(any::<u8>(), 0..12),
         vec(vec(any::<u8>(), 0..6), 1..5).prop_map(|request| encode(&request)),
         (-3_i64..20).prop_map(|count| format!("*{count}\r\n").into_bytes()),
@@ -85,7 +85,7 @@ fn protocol_fragments() -> impl Strategy<Value = Vec<u8>> {
         ]
         .prop_map(|text| text.as_bytes().to_vec()),
     ];
-    vec(piece, 0..12).prop_map(|pieces| pieces.concat())
+    vec(fragment, 0..12).prop_map(|fragments| fragments.concat())
 }
 
 proptest! {

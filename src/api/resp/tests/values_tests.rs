@@ -37,7 +37,7 @@ fn transactions_are_one_write() {
 /// pipelines of `LPUSH` and `RPUSH` must give the same replies, lists and write ids in both forms, whatever commands
 /// come between the pushes.
 #[test]
-fn pushes_in_a_pipeline_are_answered_one_by_one() {
+fn list_pushes_give_the_same_results_with_and_without_lookahead() {
     let listeners = [start_listener(Settings::default()), start_listener(Settings::default())];
     let long_element = "x".repeat(1_025);
     let mut rng = fastrand::Rng::with_seed(7);

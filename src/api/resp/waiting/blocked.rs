@@ -49,7 +49,7 @@ impl BlockingCommand {
     pub(in crate::api::resp) fn start(
         self,
         node: Node,
-        waiting: &Arc<BlockedClients>,
+        blocked_clients: &Arc<BlockedClients>,
     ) -> future::Boxed<Outcome> {
         if let Some(flush) = self.flush {
             self.handle.set_blocked(true);
@@ -60,14 +60,15 @@ impl BlockingCommand {
                 outcome
             }));
         }
-        let mut interruptions = Interruptions::of(&self.handle);
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let queue_entry = waiting.join(self);
+        let mut interruptions = Interruptions::listen(&self.handle);
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let queue_entry = blocked_clients.add_waiter(self);
         Box::pin(async move {
             let mut ends_with_error = false;
             let stopped = async { ends_with_error = interruptions.next().await };
             if let Some(outcome) =
-                run_to_completion(&node, &queue_entry, since.as_micros() as u64, stopped).await
+                run_to_completion(&node, &queue_entry, since_epoch.as_micros() as u64, stopped)
+                    .await
             {
                 drop(interruptions);
                 return outcome;
@@ -207,7 +208,7 @@ pub(super) async fn run_to_completion(
                 queue_entry.wake();
                 queue_entry.next_result().await
             }
-            ParkOutcome::Stopped => return queue_entry.leave().await,
+            ParkOutcome::Stopped => return queue_entry.stop_waiting().await,
         };
     }
 }

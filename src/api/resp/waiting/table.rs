@@ -217,7 +217,7 @@ impl WaitTable {
     }
 
     /// Adds a waiter, whose first attempt is due.
-    pub(super) fn join(
+    pub(super) fn add_waiter(
         &mut self,
         command: Arc<BlockingCommand>,
         keys: Vec<(StoredKeyName, WaiterClass)>,
@@ -250,7 +250,7 @@ impl WaitTable {
     }
 
     /// Removes a waiter, or marks it for removal if its attempt is in flight.
-    pub(super) fn leave(&mut self, number: ArrivalNumber) {
+    pub(super) fn remove_after_attempt(&mut self, number: ArrivalNumber) {
         match self.waiters.get_mut(&number) {
             Some(waiter) if waiter.is_in_flight => waiter.is_leaving = true,
             _ => self.remove(number),
