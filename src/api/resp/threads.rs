@@ -78,7 +78,7 @@ impl Threads {
     /// for another event loop to end its batch (see `waiting`).
     pub(super) fn resume(&self, keys: &[ConnectionKey]) {
         for same_loop in keys.chunk_by(|one, next| one.loop_index == next.loop_index) {
-            let thread = &self.all[same_loop[0].thread];
+            let thread = &self.all[same_loop[0].loop_index];
             thread.completions.push(Completion::Resumed(same_loop.to_vec()));
         }
     }
