@@ -130,8 +130,8 @@ fn switch_master_messages(
     })
 }
 
-/// Closes the connections at `local_address`, except `subscribers`, if Sentinel clients were sent there since the last call.
-/// Ordinary clients are closed too, because they cannot be told apart from Sentinel clients.
+/// Closes the connections at `local_address`, except `subscribers`, if Sentinel clients were sent there since the last
+/// call. Ordinary clients are closed too, because they cannot be told apart from Sentinel clients.
 fn disconnect_clients(shared: &Shared, local_address: SocketAddr, subscribers: &[ConnectionKey]) {
     let had_referrals =
         shared.clients().referrals.0.lock().get_mut(&local_address).is_some_and(std::mem::take);

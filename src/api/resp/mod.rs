@@ -39,7 +39,7 @@
 //! Invariants:
 //!
 //! - A command that this node can execute at once passes through no channel and no async task. The commands of a batch
-//!   share the shard's lock, which the batch releases at intervals and before it writes to clients' sockets.
+//!   share the shard's lock, which is released at intervals and before any reply is sent.
 //! - Memory stays bounded whatever a client sends or fails to read. Requests are limited in size, and a client's
 //!   requests stop executing while its replies pile up.
 //! - Replies come in the order of the requests, and a read in a pipeline sees the writes before it.

@@ -38,7 +38,7 @@ pub(super) struct SentinelView {
 }
 
 impl SentinelView {
-    /// Builds the view for a client that has connected to the address `local_address`. A ready node queries its peers only if
+    /// Builds the view for a client that has connected to `local_address`. A ready node queries its peers only if
     /// `needs_peers` is set, because a peer that has just died would delay the reply.
     pub(super) async fn collect(node: &Node, local_address: SocketAddr, needs_peers: bool) -> Self {
         let is_ready = node.redis().is_ready_for_clients().await;
