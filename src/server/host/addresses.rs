@@ -31,8 +31,8 @@ const ADVERTISED_MAX: usize = 4;
 /// announcements only help members that it cannot reach. If all announced, forming a cluster would take n³ messages.
 const ANNOUNCERS: usize = 4;
 
-/// How long a member of a larger cluster waits before it dials an announced newcomer. The newcomer dials first
-/// meanwhile, so that each link takes one handshake and not two.
+/// How long a member waits before it dials an announced newcomer, if it has more than `ANNOUNCERS` other links. The
+/// newcomer dials first meanwhile, so that each link takes one handshake and not two.
 const NEWCOMER_TIME: Duration = Duration::from_secs(1);
 
 /// How often this node resolves its advertised name and sends the addresses again, since a full queue may have dropped
@@ -109,7 +109,7 @@ impl Addresses {
         }
     }
 
-    /// Returns the addresses at which each linked peer can be dialled: its link's address and its advertised ones.
+    /// Returns the addresses at which each linked peer can be dialled: its advertised ones, and last that of its link.
     pub(crate) fn of_peers(&self, net: &Net) -> BTreeMap<NodeId, Vec<SocketAddr>> {
         let linked = net.dialable_addresses();
         let advertised = self.advertised.lock();

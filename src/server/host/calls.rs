@@ -1,8 +1,8 @@
 //! Calls between servers: sends the requests of `rpc`, and pairs them with their responses.
 //!
-//! Frames travel on a reserved exchange of the authenticated QUIC links and are not counted as protocol
-//! traffic. A request is delivered at most once. Each response carries the four timestamps of NTP
-//! (RFC 5905, section 8) on the two nodes' monotonic clocks.
+//! Frames travel on the authenticated QUIC links, on a stream that is reserved for them (`EXCHANGE`), and are not
+//! counted as protocol traffic. A request is delivered at most once. Each call yields the four timestamps of NTP (RFC
+//! 5905, section 8) on the two nodes' monotonic clocks.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,8 +1,9 @@
-//! Queues the key changes in this node's replicas for watches (`server::watch`), one queue per watch.
+//! Queues the key changes in this node's replicas for watches (`server::watch`). A watch has one queue at each node
+//! that it gets events from.
 //!
-//! Replicas fill the queues under their shard's lock, so they never wait for a reader. A full queue drops changes and
-//! reports `Event::Lost`. A *mirror* is a watch that follows current values rather than single changes. Its queue holds
-//! only keys, each once, so a busy key cannot fill it.
+//! Replicas fill the queues while they hold their shard's lock, and so must not wait for a reader. Instead a full queue
+//! drops changes and reports `Event::Lost`. A *mirror* is a watch that follows current values rather than single
+//! changes. Its queue holds only keys, each once, so a busy key cannot fill it.
 //!
 //! A mirror re-reads a whole collection after any change to it, which keeps the shard locked. To bound that cost, the
 //! mirror *pauses* after it has read a large key, in proportion to the time that the read took. During the pause its
@@ -78,7 +79,7 @@ struct Unread {
     bytes: usize,
     /// Whether changes after the queued ones were dropped.
     has_loss: bool,
-    /// The shard's wall clock when it queued the keys: the latest time by which it may have reported one of them as
+    /// The shard's wall clock when it last queued keys. The shard may have reported any key that expires by then as
     /// expired.
     expired_until: WallTime,
 }
@@ -193,8 +194,9 @@ impl ChangeQueue {
     /// Takes a mirror's oldest changed key, with the wall time at which to read it. Deferred keys come first once the
     /// pause is over.
     ///
-    /// The time is at least `expired_until`, because a shard's clock can be a little ahead of the system's. By the
-    /// system's clock an expired key could still look alive, and the shard would not report its expiry a second time.
+    /// The time is at least `expired_until`, because a shard's clock can be a little ahead of the system's. A key that
+    /// was queued because it expired could still look alive by the system's clock. The shard does not report an expiry
+    /// twice, so the mirror would then keep the key.
     pub(crate) fn take_key(&self, now: Instant) -> Option<(Key, WallTime)> {
         let mut unread = self.unread.lock();
         let deferred = unread.pause_left(now).is_zero().then(|| unread.deferred.pop_front());
@@ -258,7 +260,8 @@ impl Unread {
     /// Queues an event for each change that `query` covers, until the queue is full.
     fn add_changes(&mut self, query: &Query, reader: &Reader, changes: &Changes, bytes_max: usize) {
         // The store shows the state after all of these changes, so only a key's last write can be given its value. The
-        // changes are therefore scanned newest first, and then queued in their original order.
+        // changes are therefore scanned newest first, and then queued in their original order. An `expire` event only
+        // sets a TTL, and does not count as a later write.
         let (mut written_later, has_values) = (HashSet::new(), query.detail == Detail::Changes);
         let wanted = changes.iter().rev().filter_map(|(key, change)| {
             let name = query.name(key)?;

@@ -19,14 +19,14 @@ const PENDING_BYTES_MAX: usize = 1 << 20;
 #[derive(Default)]
 pub(crate) struct Conflicts {
     pub(crate) records: ConflictRecords,
-    /// The member names of the newest records' writers, by origin. A name is looked up as soon as its record is made,
-    /// because a replica that is leaving may be deleted, with its roster, right after it has seen its writes lose.
+    /// The member names of the newest records' writers, by origin. A name is looked up as soon as its record is made.
+    /// Later it may be too late: a leaving replica may be deleted, with its roster, right after its writes have lost.
     writers: BTreeMap<Origin, Option<String>>,
     /// The records that are not confirmed yet, each with whether this node must log it. They are about values that a
     /// delete has just replaced, or that a value of another type has just hidden.
     ///
-    /// `confirm_pending` rechecks them later, because such a value may return. The delete's writer may be writing the
-    /// same value again, as a set-up script does, and the rest of a delta may make the hidden type visible again.
+    /// `confirm_pending` rechecks them later, because such a value may return. For example, a set-up script deletes a
+    /// key and then writes the same value again. Or the rest of a delta makes the hidden type visible again.
     pending: Vec<(Record, bool)>,
     pending_bytes: usize,
     /// Whether the records differ from their file.
@@ -36,8 +36,7 @@ pub(crate) struct Conflicts {
 }
 
 impl Conflicts {
-    /// Rechecks the pending records made up to `until`, and keeps those whose value is still missing. `limit` is the
-    /// node's memory limit.
+    /// Rechecks the pending records made up to `until`, and keeps those whose value is still missing.
     pub(crate) fn confirm_pending(
         &mut self,
         until: WallTime,

@@ -1,4 +1,4 @@
-//! Counts the messages that a node sends, and the frames that it cannot decode.
+//! Counts the messages that a node sends or drops, and the frames that it cannot decode.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,7 +7,8 @@ use serde::Serialize;
 
 use crate::protocol::time::Time;
 
-/// The kinds of messages that are counted; see [`crate::protocol::message::Message::kind`].
+/// The kinds of messages that are counted: those of [`crate::protocol::message::Message::kind`], and the frames of
+/// routing, of reports of reads, and of transfers.
 const KINDS: [&str; 16] = [
     "push", "open", "digest", "delta", "credit", "decline", "ask", "answer", "members", "greet",
     "report", "publish", "strong", "route", "reads", "transfer",
@@ -29,6 +30,8 @@ pub struct MessageCount {
 pub(crate) struct SentCounters {
     /// The messages and the bytes of each kind in `KINDS`.
     kinds: [(AtomicU64, AtomicU64); KINDS.len()],
+    /// Messages dropped for lack of room: outgoing ones at a full queue, and incoming ones at a full inbox or while the
+    /// disk is behind.
     dropped: AtomicU64,
 }
 
@@ -62,7 +65,7 @@ impl SentCounters {
 /// The least time between two warnings about undecodable frames, so that a bad peer cannot flood the log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Counts frames that could not be decoded.
+/// Counts frames that could not be decoded, or that name a shard which does not exist.
 #[derive(Debug, Default)]
 pub(crate) struct UndecodableFrames {
     frames: AtomicU64,

@@ -124,7 +124,7 @@ impl Detector {
         self.handle(&mut inner, net, now, MembershipInput::Wake);
     }
 
-    /// Returns the state of each peer that has had a link since this node started.
+    /// Returns the state of each peer that the detector tracks, linked or not.
     pub(crate) fn liveness(&self, now: Time) -> Vec<(NodeId, Liveness)> {
         let inner = self.inner.lock();
         let peers = inner.membership.peers().map(|(node, state, since)| {

@@ -1,8 +1,8 @@
 //! Reads and writes the identity in a data directory: the key from which the node's id is derived.
 //!
-//! The identity is written before the journal, so a journal without an identity means that the directory was copied in
-//! part. Such a directory is refused, because the node would need a new id, and its old id would remain as a dead
-//! member and voter. With `--salvage` the node accepts that, and continues as a new member with a *substitute*
+//! The identity is written before the journal, so a journal without an identity means that a file was lost, as in a
+//! partial copy. Such a directory is refused, because the node would need a new id, and its old id would remain as a
+//! dead member and voter. With `--salvage` the node accepts that, and continues as a new member with a *substitute*
 //! identity.
 
 use std::path::Path;

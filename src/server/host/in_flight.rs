@@ -1,5 +1,6 @@
 //! Keeps gossip from sending a large write again while it is still in flight to the same peer. This concerns the large
-//! writes that do not travel as a transfer: writes of many small cells, and all large writes below wire level 25.
+//! writes that do not travel as a transfer (`protocol::transfer`): writes of many small cells, and all large writes on
+//! links below wire level 25, which added transfers.
 //!
 //! On a slow link such a write takes many gossip rounds to arrive, and each of those rounds finds it missing and would
 //! resend it. So a delta is dropped if its first chunk repeats a write in flight. That is safe, as any message of a
@@ -30,7 +31,8 @@ impl AsRef<[u8]> for Tracked {
 }
 
 impl InFlight {
-    /// Returns the frame to send for `envelope`, or `None` if it repeats a large write in flight.
+    /// Returns the frame to send for `envelope`, or `None` if it is a delta's first chunk and repeats a large write in
+    /// flight.
     #[inline]
     pub(super) fn admit(&self, peer: NodeId, envelope: &Envelope, frame: Bytes) -> Option<Bytes> {
         let (writes, may_drop) = match &envelope.message {

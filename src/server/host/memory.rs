@@ -1,7 +1,7 @@
 //! A node's memory budget: its limit, its eviction policy and its replicas' usage.
 //!
-//! Eviction aims at a *target* somewhat below the limit (`protocol::lifecycle::budget`). A replica reads the budget
-//! whenever it is locked, and publishes its own usage with each output.
+//! Eviction aims at a *target* somewhat below the limit (`protocol::lifecycle::budget`). While there is a limit, a data
+//! replica reads the budget whenever it is locked, and publishes its own usage with each output.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;

@@ -50,7 +50,7 @@ use crate::protocol::transfer::Transfers;
 use crate::protocol::version::VersionVector;
 use crate::protocol::wire::level::Levels;
 
-/// Observes a node's data replicas for an attached comparison (`compare --attach`). Called with the shard locked.
+/// Observes a node's data replicas for `compare`. Called with the shard locked.
 pub(crate) trait Recording: Send + Sync {
     /// Receives each event of a shard.
     fn event(&self, now: Time, event: &Event);
@@ -87,7 +87,7 @@ pub(crate) struct Host {
     pub(crate) in_flight: in_flight::InFlight,
     pub(crate) transfers: Transfers,
     calls: Calls,
-    /// Receives the events while an attached comparison measures.
+    /// Receives the events while `compare` measures.
     recorder: Mutex<Option<Arc<dyn Recording>>>,
     /// Whether `recorder` is set, so that the hot path needs no lock.
     is_recording: AtomicBool,
@@ -168,8 +168,8 @@ impl Host {
         self.epoch.checked_add(Duration::from_nanos(nanos)).filter(|_| nanos != NEVER)
     }
 
-    /// Whether the node serves clients: it is not closed, not leaving, and not stopping because another node has its
-    /// identity.
+    /// Whether the node is in service: it is not closed, not leaving, and not stopping because another node has its
+    /// identity. Otherwise it refuses clients' writes.
     #[inline]
     pub(crate) fn is_serving(&self) -> bool {
         !self.stopping.has_begun() && !self.is_closed()
@@ -186,7 +186,7 @@ impl Host {
         was_open
     }
 
-    /// Starts or stops passing events to an attached comparison.
+    /// Starts or stops passing events to a recorder of `compare`.
     pub(crate) fn record_with(&self, recorder: Option<Arc<dyn Recording>>) {
         self.is_recording.store(recorder.is_some(), Ordering::Relaxed);
         *self.recorder.lock() = recorder;
@@ -197,7 +197,7 @@ impl Host {
         self.is_recording.load(Ordering::Relaxed)
     }
 
-    /// Passes a replica's version vector to the attached comparison, if there is one.
+    /// Passes a replica's version vector to the recorder, if there is one.
     #[inline]
     pub(crate) fn observe_vector(&self, now: Time, shard: ShardId, vector: &VersionVector) {
         if self.is_recording() {
@@ -205,14 +205,14 @@ impl Host {
         }
     }
 
-    /// Passes a replica's event to the attached comparison and to the configured observer. The observer does not see
-    /// conflicts on a comparison's probe keys.
+    /// Passes a replica's event to the recorder and to the configured observer. The observer does not see conflicts on
+    /// the probe keys of `compare --attach`.
     pub(crate) fn observe(&self, now: Time, event: &Event) {
         if self.is_recording() {
             self.recorder.lock().iter().for_each(|recorder| recorder.event(now, event));
         }
-        // Unless `trace` is configured, shards emit these events only for an attached comparison, so the observer does
-        // not get them.
+        // `compare --attach` turns these events on for its own use. The observer gets them only if the node itself was
+        // configured with `trace`.
         let is_trace = matches!(event, Event::Visible { .. } | Event::RoundOpened { .. });
         if let Some(observer) = &self.config.observer
             && (self.config.trace || !is_trace)

@@ -3,10 +3,10 @@
 //! Copying a 60 MiB value takes about 30 ms. On the client or network thread, that would delay everything else,
 //! including heartbeats. An *exchange* is the sequence of messages of one round with one peer, which has a QUIC stream
 //! of its own. Invariants:
-//! - A large message travels on the stream of its exchange. Later messages of that exchange are sent after it, because
-//!   the last one closes the stream.
-//! - Offloaded work is bounded. Beyond `OFFLOADED_BYTES_MAX` the caller does the work inline, which applies
-//!   backpressure to the sending peer.
+//! - A large message travels on the stream of its exchange. Later messages of that exchange wait until it is encoded
+//!   and sent. Otherwise the last one, which closes the stream, could overtake it.
+//! - Offloaded work is bounded. Beyond `OFFLOADED_BYTES_MAX` the caller does the work inline. For a received message,
+//!   that applies backpressure to the sending peer.
 
 use std::collections::{HashMap, VecDeque};
 use std::marker;

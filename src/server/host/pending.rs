@@ -30,7 +30,8 @@ pub(crate) struct Pending {
     handlers: RwLock<Vec<HandlerSlot>>,
 }
 
-/// One place in the list of handlers. It outlives its `Answers`, and keeps counting the issued tokens for the next one.
+/// One place in the list of handlers. It outlives its `Answers`, so that the next handler in this place continues the
+/// count of issued tokens.
 #[derive(Debug)]
 struct HandlerSlot {
     answers: Weak<Answers>,
@@ -89,19 +90,21 @@ impl Pending {
         let handler = self.handlers.read().get(index as usize).and_then(|it| it.answers.upgrade());
         if let Some(handler) = handler {
             (handler.on_outcome)(token, outcome);
-            // If this thread is in the middle of sending, it wakes the handler only afterwards, once for all outcomes.
+            // Under a shard's lock this thread holds a `Cork`, which defers the wake-up. One wake-up then covers all
+            // outcomes that it delivers under that lock.
             Cork::defer_wake(&handler.waker);
         }
     }
 
-    /// Registers `on_outcome` for the outcomes of the returned handle's tokens. `waker` is woken once per batch of outcomes.
+    /// Registers `on_outcome` for the outcomes of the returned handle's tokens. `waker` is woken after it has run,
+    /// possibly once for several outcomes.
     pub(crate) fn register_handler(
         &self,
         on_outcome: Box<dyn Fn(Token, Outcome) + Send + Sync>,
         waker: Waker,
     ) -> Arc<Answers> {
         let mut handlers = self.handlers.write();
-        // Reuse the slot of a dropped handle. Its counter continues, so no token is reused.
+        // Reuse the entry of a dropped handle. Its counter continues, so no token is reused.
         let free = handlers.iter().position(|handler| handler.answers.strong_count() == 0);
         let index = free.unwrap_or_else(|| {
             handlers.push(HandlerSlot { answers: Weak::new(), issued: Arc::default() });
@@ -181,7 +184,7 @@ mod tests {
         pending.answer(pending.open().token, Outcome::answered(Answer::Ok));
         pending.answer(one, Outcome::answered(Answer::Ok));
         assert_eq!(received.lock().len(), 3);
-        // A new handle reuses the slot, but not the tokens.
+        // A new handle reuses the entry, but not the tokens.
         let third = handler("third");
         let four = third.token();
         assert!(!tokens.contains(&four));

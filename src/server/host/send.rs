@@ -121,8 +121,8 @@ impl Host {
                 let outline = splitter.map(|it| self.transfers.outline(it).striped(forwarders));
                 (frame, outline.zip(lane))
             });
-            // Send the whole frame, unless it repeats a large write in flight. Or send an offer, unless too much is
-            // queued for the peer.
+            // A message without an outline is sent whole, unless it repeats a large write in flight. One with an
+            // outline is sent as an offer, unless too much is already queued for the peer.
             let (net_lane, frame) = match outline {
                 None => (net_lane, self.in_flight.admit(*peer, &envelope, frame.clone())),
                 Some((outline, lane)) => {
@@ -184,8 +184,8 @@ thread_local! {
 
 /// Encodes a message as a frame.
 ///
-/// The frame has no spare capacity, because it may wait in queues that count only its length. For a small push, a
-/// buffer sized by the message's upper estimate would be about twice as long.
+/// A short frame is copied so that it has no spare capacity, because it may wait in queues that count only its length.
+/// For a small push, a buffer sized by the message's upper estimate would be about twice as long.
 fn encode_frame(envelope: &Envelope) -> Bytes {
     SCRATCH.with_borrow_mut(|scratch| {
         codec::encode_into(envelope, scratch);

@@ -35,7 +35,7 @@ pub(super) fn describe_key(replica: &Replica, key: &[u8], field: Option<&[u8]>) 
     let winner = provenance.winner.map(|winner| Version::of(shard, winner.stamp));
     let losers = provenance.losers.iter().take(CONFLICTS_MAX);
     let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
-    // Members below wire level 26 do not know this field.
+    // Members below wire level 26 do not know the `fingerprint` field.
     let fingerprint =
         (shard.wire_level() >= LEVEL_26).then(|| shard.reader().version(key, moment.wall).0);
     drop(guard);

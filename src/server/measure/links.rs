@@ -47,8 +47,8 @@ pub(super) fn levels(host: &Host) -> Vec<(NodeId, u8)> {
     net.addresses().into_keys().filter_map(|it| Some((it, net.level(it)?))).collect()
 }
 
-/// Sends `count` packets to each peer in turn, one every `pause`. Returns, for each peer, the round trips of the
-/// packets that came back. Only direct links are measured.
+/// Sends `count` packets to each peer, cycling through the peers, with `pause` between two packets. Returns, for each
+/// peer, the round trips of the packets that came back. Only direct links are measured.
 pub(super) async fn ping(
     host: &Host,
     peers: &[NodeId],

@@ -2,7 +2,10 @@
 //!
 //! - `probes`, `phase`: a node's part in `compare --attach`, which runs a measured workload on a live cluster.
 //! - `links`: its part in `link test`.
-//! - `snapshot`, `inspect`, `faults`: its part in the dashboard and in FaceTwit. `serve` carries out those commands.
+//! - `snapshot`, `inspect`, `faults`: its part in the dashboard and in FaceTwit.
+//!
+//! `serve` carries out the commands of that last group. It also executes operations for other members, and answers
+//! their queries about a write, as for `WAIT` and `QUORUMOR.TRACE`.
 //!
 //! Some commands have a richer output from a certain wire level on. Below that level they return the older form, which
 //! all members can decode.
@@ -43,6 +46,7 @@ pub(crate) async fn serve(
         faults::set_link(home, peer, fault).map_err(|error| PeerError::Invalid(error.to_string()))
     };
     Ok(match command {
+        // From wire level 28, the output includes the measured quality of each link.
         Command::Snapshot if home.lock().shard().wire_level() >= LEVEL_28 => {
             CommandOutput::MeasuredSnapshot(
                 Box::new(snapshot::capture(admin)),
@@ -71,7 +75,7 @@ pub(crate) async fn serve(
             let enough = usize::try_from(enough).unwrap_or(usize::MAX);
             CommandOutput::Surveyed(replica.survey(dot, enough, within.min(SURVEY_TIME)).await)
         }
-        // Waits until the replica holds a write.
+        // Waits until the replica holds a write. From wire level 25, the output says how long ago it arrived.
         Command::Hold(dot, within) => {
             let holds =
                 replica.await_dot(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;

@@ -41,8 +41,8 @@ const COPIES_TIME: Duration = Duration::from_secs(5);
 /// The longest single sleep of `wait_until_due`, and so how soon a phase notices that it was cancelled.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 
-/// The most entries in `Phase::receipts`: 12 MB. A phase has fewer writes, so only other clients' writes can reach the
-/// limit.
+/// The most entries in `Phase::receipts`: 12 MB. A phase itself has fewer writes than this, so the limit is reached
+/// only if other clients write too.
 const RECEIPTS_MAX: usize = 1 << 18;
 
 /// Executes an operation in a session's database.
@@ -119,8 +119,7 @@ pub(super) struct Phase {
     value_bytes: usize,
     /// How long each answered read took.
     pub(super) read_latencies: Mutex<Vec<Duration>>,
-    /// How many copies on peers a write waits for. `None` unless the plan overrides the node's settings with a
-    /// `variation`.
+    /// How many copies on peers a write waits for. It is `Some` exactly if the plan has a `variation`.
     copies: Option<usize>,
     /// The planned steps, until `run` takes them.
     steps: Mutex<Option<Vec<Step>>>,
@@ -301,6 +300,7 @@ impl Phase {
             ShardRecords { shard: replica.id, summary, arrivals }
         };
         let replicas = admin.requests.router.serving().into_iter();
+        // The report needs these records only if the cluster is partitioned, or the plan has a `variation`.
         let shards = replicas
             .filter(|it| it.is_placed || self.copies.is_some())
             .map(shard_records)

@@ -1,12 +1,14 @@
 //! A node's side of a *session* of `compare --attach`, which measures a live cluster. A session writes *probe keys*,
-//! and may switch the mode and change gossip settings. Its commands reach all nodes through one member, the
-//! *coordinator*, and renew a lease at each. When the lease ends, the node undoes the session's changes. This file also
-//! dispatches the commands of `link test`.
+//! and may switch the mode and change gossip settings. It runs *phases*, each one measured workload (see `phase`). Its
+//! commands reach all nodes through one member, the *coordinator*, and most of them renew a lease at each node. When
+//! the lease ends, the node undoes the session's changes. This file also dispatches the commands of `link test`.
 //!
 //! Every node cleans up by itself, so no single process has to survive. Before its first probe write, a node stores the
 //! session's parameters (`SessionTerms`) in a *marker* key, and resumes the lease if it finds that key after a restart.
-//! Deletions replicate, so a node deletes nothing while the session may still be running without it. A TTL on the probe
-//! keys would not do: it would change the measured write and depend on the wall clocks.
+//! A TTL on the probe keys would not do: it would change the measured write and depend on the wall clocks.
+//!
+//! A node's lease can expire while the session goes on at the other nodes, for example if the node is cut off. Its
+//! deletes would then replicate and spoil the measurement. So it postpones them while the session may still be running.
 //!
 //! The probe keys and the marker are in `Database::PROBES`, which clients never see. Below wire level 26 they are in
 //! database 0.
@@ -51,8 +53,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// coordinator deletes the keys and they need not.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// After this long without a command, a node checks whether it is cut off from the session. A sleep that takes this
-/// long means that the node was suspended. It is a fifth of `LEASE`.
+/// After this long without a command, a node checks whether it is cut off from the session. Also, if a short sleep
+/// lasts this long, the process was suspended.
 const SILENCE_TIME: Duration = LEASE.checked_div(5).expect("the divisor is not zero");
 
 /// Keys per DEL: about a millisecond in the shard.
@@ -63,6 +65,7 @@ pub(crate) struct Probes {
     admin: Arc<Admin>,
     session: Mutex<Option<Arc<Session>>>,
     phase: Mutex<Option<Arc<Phase>>>,
+    /// Keeps a link test from running together with a session or another link test.
     reservation: Reservation,
 }
 
@@ -77,7 +80,7 @@ struct Session {
     last_active: Mutex<Option<Instant>>,
     /// How many of the session's commands and operations are running. Cleanup waits for zero.
     in_flight: Arc<AtomicUsize>,
-    /// Whether an operator has chosen a mode during the session, so that cleanup must not switch back.
+    /// Whether someone else has switched the mode during the session. Cleanup must then not switch back.
     keeps_mode: AtomicBool,
 }
 
@@ -91,7 +94,8 @@ impl Probes {
         if let Some((database, (id, mut terms))) =
             admin.replicas.of_key(MARKER_KEY).and_then(|it| stored_marker(&it))
         {
-            // A backup can carry the marker into another cluster, whose mode this session must not change.
+            // `restore` is the mode that cleanup switches back to. A backup can carry the marker into another cluster,
+            // whose mode must not be changed.
             let is_ours = home.lock().shard().members().any(|(node, _)| node == terms.coordinator);
             terms.restore = terms.restore.filter(|_| is_ours);
             if let Err(error) = probes.start_lease(id, database, terms) {
@@ -116,6 +120,7 @@ impl Probes {
             Command::Describe => return Ok(Outcome::Described(describe(admin).await)),
             Command::Poll => return Ok(Outcome::Progress(phase()?.progress(admin))),
             Command::Collect => return Ok(Outcome::Records(Box::new(phase()?.collect(admin)))),
+            // The cluster's wire level.
             Command::Level => return Ok(Outcome::Level(home.lock().shard().wire_level())),
             Command::Syncs => return Ok(Outcome::Syncs(syncs(home))),
             Command::Writes => return Ok(Outcome::Writes(phase()?.writes())),
@@ -128,6 +133,7 @@ impl Probes {
             Command::KeepMode => session()?.keeps_mode.store(true, Ordering::SeqCst),
             Command::Switch => {
                 let _running = session()?.renew()?;
+                // `restore` has the original mode. Switch to the other one.
                 let to = match session()?.terms.restore.ok_or(Refusal::OutOfBounds)? {
                     (Mode::Eventual, _) => Mode::Strong,
                     (Mode::Strong, _) => Mode::Eventual,
@@ -148,14 +154,18 @@ impl Probes {
                 drop(task::spawn(phase()?.run(Arc::clone(admin), start, session()?.renew()?)))
             }
             Command::Close => session()?.close(),
+            // The latencies of the phase's reads.
             Command::Waits => return Ok(Outcome::Waits(phase()?.read_latencies.lock().clone())),
+            // The wire level of each link, and this node's highest.
             Command::Levels => {
                 let mut levels = links::levels(&admin.host);
                 levels.push((admin.host.id, admin.host.net().levels().max));
                 return Ok(Outcome::Levels(levels));
             }
+            // A peer asks whether the session's lease still runs here.
             Command::Check if session()?.has_ended() => return Err(Refusal::NoSession),
             Command::Check => {}
+            // The remaining commands are those of `link test`.
             Command::Reserve(_)
                 if self.session.lock().as_ref().is_some_and(|it| !it.has_ended()) =>
             {
@@ -188,8 +198,8 @@ impl Probes {
         }
         // A zero time reserves nothing, but fails if a link test holds the reservation.
         self.reservation.take(id, Duration::ZERO)?;
-        // A new comparison proves that the previous one, whose lease expired here, is over. So close that session, and
-        // give its cleanup time to finish.
+        // If an earlier session's lease has ended here, this new session proves that it has ended everywhere. Close it,
+        // and give its cleanup time to finish.
         let ended = self.session.lock().clone().filter(|it| it.has_ended());
         if let Some(session) = ended {
             session.close();
@@ -288,7 +298,8 @@ impl Session {
             && members.iter().any(|it| it.node == coordinator && it.state == MemberState::Down)
     }
 
-    /// Whether the session was closed, or has expired here and at all linked peers.
+    /// Whether the session was closed, or has been inactive here for `LEASE` and no linked peer reports a running
+    /// lease.
     async fn is_over(&self, admin: &Admin) -> bool {
         let Some(last_active) = *self.last_active.lock() else { return true };
         if last_active.elapsed() < LEASE {
@@ -304,8 +315,8 @@ impl Session {
         !runs_at_a_peer
     }
 
-    /// Sleeps. If the node was suspended or cut off meanwhile, postpones the cleanup, since the session may still be
-    /// running.
+    /// Sleeps. If the session has been silent for `SILENCE_TIME`, and this node was suspended or is cut off, the
+    /// session may be running without it. It is then marked as active, which postpones the cleanup by another `LEASE`.
     async fn pause(&self, probes: &Weak<Probes>, time: Duration) {
         let began = Instant::now();
         task::sleep(time).await;
@@ -319,7 +330,7 @@ impl Session {
         }
     }
 
-    /// Whether the lease has ended. A lease that is found expired can no longer be renewed.
+    /// Whether the lease has ended at this node. A lease that is found expired can no longer be renewed.
     fn has_ended(&self) -> bool {
         let mut expires = self.expires.lock();
         expires.take_if(|at| *at <= Instant::now());
@@ -382,13 +393,15 @@ impl Session {
             // an operator has chosen one since.
             let last_strong = admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
             let is_still_switched = match mode {
-                // In a partitioned cluster, one shard's aborted attempt uses up epochs, so the epoch may be further
-                // ahead. The marker then decides, since it stays until the mode is restored.
+                // In a partitioned cluster, each aborted attempt of one shard also raises the epoch, so the session's
+                // switch need not have ended at `original_epoch + 1`. The marker then decides: it is deleted only after
+                // some node has restored the mode.
                 _ if current.structure.is_some_and(|it| it.layout.is_some()) => {
                     current.mode != mode
                         && (current.epoch.checked_sub(epoch) == Some(1) || has_own_marker().await?)
                 }
-                // An aborted switch back to strong mode uses up epochs, so compare the last strong epoch instead.
+                // The session switched to eventual mode. Each aborted attempt to switch back also raises the epoch, so
+                // check instead that no strong epoch has begun since the original one.
                 Mode::Strong => current.epoch > epoch && last_strong == Some(epoch),
                 Mode::Eventual => current.epoch.checked_sub(epoch) == Some(1),
             };

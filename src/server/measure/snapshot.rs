@@ -1,4 +1,5 @@
-//! Captures one member's current state for the dashboard, without keys or values.
+//! Captures one member's current state for the dashboard, without keys or values. This `Snapshot` is unrelated to the
+//! snapshots in the data directory.
 
 use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
 use crate::protocol::stability::Reason;
@@ -15,7 +16,7 @@ pub(super) fn capture(admin: &Admin) -> Snapshot {
     let sent = host.net().peers().into_iter().map(|it| (it.id, it.sent.bytes)).collect();
     let (faults, level) = (host.net().faults(), home.lock().shard().wire_level());
     let mut convergence = replicas.sampler.recent(host.now(), replicas.data());
-    // Members below wire level 25 do not know the marker for a write that has not arrived.
+    // Members below wire level 25 do not know `NOT_ARRIVED`, the time of a write that has not arrived.
     convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_25);
     let data =
         if host.layout.is_some() { sum_data_replicas(replicas) } else { capture_replica(home) };
@@ -64,7 +65,7 @@ fn capture_replica(replica: &Replica) -> Snapshot {
     let guard = replica.lock();
     let shard = guard.shard();
     let strong = shard.strong_status();
-    // The members that keep tombstones from being collected.
+    // The members that keep tombstones from being collected. Only those that are down are reported.
     let blockers = shard.collection().blocked_by.into_iter();
     Snapshot {
         vector: shard.vector().to_send(),

@@ -77,8 +77,12 @@ enum Listener {
 }
 
 impl Redis {
-    /// Whether clients are better off elsewhere. In strong mode that is so if this node has no quorum. In eventual mode
-    /// it is so if the absent members that may be alive are a majority, and clients could reach one of them.
+    /// Whether clients are better off elsewhere.
+    ///
+    /// - In strong mode, if this node does not reach the voters that it needs. In a partitioned cluster, if the absent
+    ///   members are a majority.
+    /// - In eventual mode, if the absent members that may be alive are a majority, and one of them may have a listener
+    ///   that clients can reach.
     pub(crate) async fn is_cut_off(&self) -> bool {
         let is_strong = self.admin.requests.router.mode() == Mode::Strong;
         if is_strong && self.host.layout.is_none() {

@@ -1,9 +1,10 @@
 //! The node-wide state behind Redis listeners: the `scripts` cache, the `topology` for cluster clients, `latency`
 //! histograms, and the subscriptions, addresses and health of the other nodes' listeners.
 //!
-//! A node queries its linked peers on demand (a *survey*), and caches nothing. So an answer includes a subscription
-//! that was just confirmed elsewhere, a dead node leaves nothing stale, and an idle cluster sends nothing. A peer that
-//! does not respond in time is left out. Only the listeners' addresses are remembered, in `absent`.
+//! For those last three, a node queries its linked peers whenever a client asks (a *survey*), instead of caching their
+//! state. An answer therefore includes a subscription that was just confirmed elsewhere, a dead node leaves nothing
+//! stale, and nothing has to be refreshed. A peer that does not respond in time is left out. The exception is `absent`,
+//! which learns the peers' addresses in advance and remembers them.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};

@@ -95,8 +95,8 @@ impl Cache {
         self.loaded.by_sha.get(sha).or_else(|| self.evaluated.by_sha.get(sha))
     }
 
-    /// Returns the time for a new load or flush: the wall clock, raised so that it follows the last flush and precedes
-    /// no entry.
+    /// Returns the time for a new load or flush. It is the wall clock, raised if necessary to be later than the last
+    /// flush and no earlier than any entry.
     fn now(&self) -> CacheTime {
         CacheTime(wall().0.max(self.flushed.0.saturating_add(1))).max(self.latest)
     }
@@ -164,7 +164,7 @@ impl Scripts {
         Message { flushed, ..Message::default() }
     }
 
-    /// Merges a peer's message into the cache, and returns the response.
+    /// Merges a peer's request or response into the cache. Returns the response to a request.
     pub(crate) fn receive(&self, message: Message) -> Message {
         let (mut cache, mut bytes) = (self.cache.lock(), 0);
         cache.merge(message.flushed, message.entries);
@@ -210,7 +210,7 @@ impl Scripts {
         }
     }
 
-    /// Whether the node has just started, and not all members are linked yet.
+    /// Whether the node has just started, and either has not learned the mode or lacks a link to some member.
     fn expects_links(&self) -> bool {
         self.is_starting() && {
             let members = self.home.lock().shard().member_levels().count();

@@ -1,4 +1,5 @@
-//! Describes a partitioned cluster to Redis Cluster clients: which nodes serve each shard, and at which addresses.
+//! Describes a partitioned cluster to Redis Cluster clients: which nodes serve each shard, and at which addresses. The
+//! choice of addresses also serves Sentinel clients, in any cluster.
 //!
 //! A listener is often bound to a wildcard address, so the address to give out depends on the client. In this file,
 //! `bound` is the address that a listener is bound to, `local` is the address of this node that the client has
@@ -113,7 +114,8 @@ pub(super) fn own_address(bound: SocketAddr, local: SocketAddr) -> SocketAddr {
     if !is_link_local(local.ip()) {
         return SocketAddr::new(local.ip().to_canonical(), local.port());
     }
-    // A link-local address is of use only on this machine, so prefer another address of its interface.
+    // A link-local address needs a zone, which is valid only on this machine. So prefer another address of its
+    // interface.
     let hosts = own_hosts(&interfaces().unwrap_or_default(), local.ip());
     client_address(bound, &hosts, local.ip()).unwrap_or(local)
 }
@@ -173,8 +175,8 @@ fn own_hosts(interfaces: &[Interface], local: IpAddr) -> Vec<SocketAddr> {
 
 /// Picks the address at which a client connected to `local` reaches a listener on a machine with the addresses `hosts`.
 ///
-/// It prefers a routable address, then the client's IP version, then the order of `hosts`. Only a client on this
-/// machine can use our zone of a link-local address.
+/// It prefers a routable address, then the client's IP version, then the order of `hosts`. A link-local address is
+/// given only to a client that has connected over loopback, because its zone is valid only on this machine.
 fn client_address(bound: SocketAddr, hosts: &[SocketAddr], local: IpAddr) -> Option<SocketAddr> {
     // `0.0.0.0` covers only IPv4 addresses, while `[::]` covers both versions.
     let is_listened_on = |host: &&SocketAddr| match bound.ip().to_canonical() {
@@ -205,17 +207,23 @@ mod tests {
     fn a_client_is_only_sent_to_addresses_that_it_can_reach() {
         // Empty `hosts` stand for a listener on this machine.
         for (bound, hosts, local, expected) in [
+            // For a wildcard, the client gets an address of the listener's machine.
             ("0.0.0.0", "192.0.2.2", "127.0.0.1", Some("192.0.2.2")),
             ("0.0.0.0", "", "192.0.2.1", Some("192.0.2.1")),
             ("0.0.0.0", "", "::1", Some("127.0.0.1")),
+            // A specific address is passed on as it is.
             ("192.0.2.9", "192.0.2.2", "192.0.2.1", Some("192.0.2.9")),
+            // A loopback listener is reachable only if both it and the client are on this machine.
             ("127.0.0.1", "", "127.0.0.1", Some("127.0.0.1")),
             ("127.0.0.1", "", "192.0.2.1", None),
             ("127.0.0.1", "192.0.2.2", "127.0.0.1", None),
+            // `0.0.0.0` covers only IPv4.
             ("0.0.0.0", "[fe80::2%3] [fd00::2] 192.0.2.2", "fd00::1", Some("192.0.2.2")),
             ("0.0.0.0", "[fd00::2]", "192.0.2.1", None),
+            // `[::]` covers both versions. A routable address of the client's version is preferred.
             ("[::]", "[fe80::2%3] 192.0.2.2 [fd00::2]", "fd00::1", Some("fd00::2")),
             ("[::]", "[fe80::2%3] [fd00::2]", "::1", Some("fd00::2")),
+            // Only a client on this machine gets a link-local address.
             ("[::]", "[fe80::2%3]", "fd00::1", None),
             ("[::]", "[fe80::2%3]", "::1", Some("fe80::2%3")),
             ("[fe80::2]", "[fe80::2%3] [fd00::2]", "::1", Some("fe80::2%3")),

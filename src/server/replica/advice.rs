@@ -33,7 +33,8 @@ pub(crate) fn waits(shard: &Shard) -> Option<String> {
         if status.is_awaited && status.waiting_for.is_empty() { BEGIN_ADVICE } else { "" };
     let switch_text =
         (!missing.is_empty()).then(|| format!("{missing}{begin_advice}{retire_advice}"));
-    // Unless a switch is running, what blocks the switch that `--consistency` requests comes first.
+    // `flag_waits_for` says what blocks a switch that `--consistency` has requested. It takes precedence, unless a
+    // switch is already running.
     let waits =
         if status.switching { switch_text } else { shard.flag_waits_for().or(switch_text) }?;
     Some(with_caution(waits, shard.split_warning()))

@@ -50,8 +50,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest average time between samples. With [`TIMEOUT`], it bounds the samples in progress.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// The time between samples grows by this much for each peer, so that a node sends at most 50 arrival requests a
-/// second.
+/// The average time between samples is also at least this much per peer, so that a node sends no more than about 50
+/// arrival requests a second.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
 
 /// How many samples may be taken ahead of the rate, so that a few quick writes are all measured.
@@ -224,8 +224,8 @@ impl Replica {
         }
     }
 
-    /// Runs after each input of the shard. Records arrivals, opens the samples of the pending writes that the log has
-    /// answered, and answers the arrival requests whose writes have arrived.
+    /// Runs in each flush of the shard's output. Records arrivals, opens the samples of the pending writes that the log
+    /// has answered, and answers the arrival requests whose writes have arrived.
     #[inline]
     pub(in crate::server) fn advance_samples(&self, shard: &mut Shard) {
         let is_strong = shard.mode() == Mode::Strong;
@@ -297,8 +297,8 @@ impl Replica {
         }
     }
 
-    /// Whether the next write should be sampled. Never during `compare --attach`, which sampling would disturb, and
-    /// whose probes are not client writes.
+    /// Whether the next write should be sampled. Never while `compare` is recording: sampling would disturb its
+    /// measurement, and its writes are not client writes.
     #[inline]
     fn is_sample_due(&self, now: Time) -> bool {
         now.as_nanos() >= self.convergence.due_at.load(Ordering::Relaxed)
@@ -350,8 +350,8 @@ impl Replica {
         if members.is_empty() {
             return;
         }
-        // A non-voter can get the log's reply before gossip brings it the write. It then waits for itself too, like for
-        // a peer.
+        // A non-voter can get the log's reply before gossip brings it the write. It then awaits its own arrival too,
+        // with a request to itself.
         let awaited_self = (!shard.holds(dot)).then_some(self.host.id);
         members.extend(awaited_self);
         let (linked, now) = (shard.peers().chain(awaited_self).collect(), self.host.now());

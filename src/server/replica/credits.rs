@@ -1,7 +1,8 @@
 //! Slows an incoming delta to the pace of the disk, by holding back its *credits*: the messages with which the receiver
 //! allows the sender to send the next chunk.
 //!
-//! The alternative, to drop a chunk, would stall the delta for 10 s, and a full sync would then start again.
+//! The alternative, to drop a chunk, would stall the delta for 10 s. It would then be given up, and a full copy would
+//! have to start again.
 
 use super::Replica;
 use crate::lock::Mutex;

@@ -5,8 +5,9 @@
 //! connection keeps reading meanwhile. With `Durability::Interval` replies do not wait, unless the disk falls behind
 //! the clients (`lag`).
 //!
-//! Peers' writes are always synced within the interval. Messages do not wait for a sync. If a peer receives a write
-//! that this node then loses, gossip brings it back, because this node restarts under a new origin.
+//! Peers' writes are synced at the regular interval. Pushes do not wait for a sync, so a peer may receive a write that
+//! this node then loses in a crash. That is safe: this node restarts under a new origin, so it does not reuse the
+//! write's dot, and gossip brings the write back.
 //!
 //! # When the journal is unwritable
 //! On a nearly full disk, only writes that add data are refused (`space`). On a full disk, and after a failed write or
@@ -15,9 +16,10 @@
 //! until a restart.
 //!
 //! # Snapshots
-//! A snapshot is due when the journal since the last one is larger than the state (half the state on an idle node), or
-//! has reached a limit. The state is streamed in slices. Each is copied under the shard's lock in less than a
-//! millisecond, unless a single value is longer than a slice. The consensus records are shared, not copied.
+//! A snapshot is due when the journal since the last one is larger than the state (half the state on an idle node),
+//! within a minimum and a maximum size. A shortage of disk space can make it due sooner (`compact`). The state is
+//! streamed in slices. Each is copied under the shard's lock in less than a millisecond, unless a single value is
+//! longer than a slice. The consensus records are shared, not copied.
 //!
 //! # Replacing a lost identity
 //! With `--salvage`, a node that has lost its identity continues under a new one. It loads its records, marks them as
@@ -61,8 +63,8 @@ pub(crate) use open::recover_node;
 
 const _: () = assert!(PIECE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "the journal takes every piece");
 
-/// The share of the memory limit that the records queued for the disk may take. The minimum is one segment's worth,
-/// because records pile up while the journal creates its next segment.
+/// The share of the memory limit that the records queued for the disk may take, up to `PENDING_BYTES_CROWDED`. The
+/// minimum is one segment's worth, because records pile up while the journal creates its next segment.
 const QUEUE_SHARE: Share = Share { divisor: 16, bytes_min: 8 << 20 };
 
 /// The durable side of a node: one journal for all its replicas, so that one sync serves them all.
@@ -70,9 +72,9 @@ pub(crate) struct Durable {
     pub(crate) journal: Journal,
     pub(crate) durability: Durability,
     pub(crate) sync_interval: Duration,
-    /// The wakers that wait for each journal position; one entry per batch of a client's requests.
+    /// The wakers of the futures that wait for each journal position.
     waiting: Mutex<BTreeMap<Position, Vec<Waker>>>,
-    /// Notified by the sync thread after a sync.
+    /// Wakes the task `wake_synced_clients`.
     synced: Event,
     /// The replicas that write to this journal. The sync thread notifies them.
     replicas: Arc<Replicas>,
@@ -156,7 +158,7 @@ impl Durable {
         self.synced.notify(usize::MAX);
     }
 
-    /// Wakes the waiters whose positions are durable, or all waiters if the journal has stopped.
+    /// Wakes the waiters whose positions are durable, or all waiters if the journal is not open.
     fn wake_waiters(&self) {
         let ready = {
             let mut waiting = self.waiting.lock();

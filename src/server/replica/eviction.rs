@@ -3,11 +3,12 @@
 //! The *limit* is `--max-memory`. Eviction aims at a *target* somewhat below it. The *budget* holds both, with the
 //! policy and the replicas' usage. A *pass* chooses and deletes one batch of keys.
 //!
-//! A thread that unlocks a replica while the node is over its target evicts before it continues, so writers cannot
-//! outrun eviction. A background task covers an idle node, and exchanges recently read keys with the peers (`reads`).
+//! A thread that unlocks a replica while the node is over its target evicts before it continues, unless another thread
+//! is doing so. That makes eviction keep pace with the writers. A background task covers an idle node, and exchanges
+//! recently read keys with the peers (`reads`).
 //!
-//! A pass holds the locks of several replicas. It waits only briefly for each and then gives up, so their order does
-//! not matter.
+//! A pass holds the locks of several replicas. It cannot deadlock, because it waits only briefly for each lock and then
+//! gives up.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,8 +33,8 @@ const TICK: Duration = Duration::from_millis(20);
 /// How many passes a thread makes before it leaves the rest to the task. A pass takes up to a millisecond.
 const PASSES_MAX: usize = 4;
 
-/// Until peers have reported which keys they read, popular keys may look unused here. So until then, keys are evicted
-/// only above this percentage of the limit.
+/// After a restart with many keys, those that are popular at the peers look unused here until the peers have reported
+/// their reads. Until then, keys are evicted only above this percentage of the limit.
 const AWAIT_READ_REPORTS_UP_TO_PERCENT: usize = 150;
 
 /// Evicts keys, and changes the limit and the policy.

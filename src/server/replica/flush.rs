@@ -34,20 +34,21 @@ impl Replica {
             _ => Disk::Writable,
         };
         shard.run_strong(now, StrongInput::Disk(disk), output);
-        // `placed` is set in a data shard of a partitioned cluster. Otherwise this is the home replica, which speaks
-        // for the node.
+        // `placed` is set in a data shard of a partitioned cluster. Otherwise this is the home replica, from which the
+        // links learn the cluster's wire level and whether the node has data.
         if let Some(placed) = placed {
             self.serves_directly.store(placed.serves_directly(shard), Ordering::Release);
         } else {
             self.host.require_level(shard.wire_level());
-            // Mark the node as non-empty before any client or peer learns of its first write.
+            // An empty node may link with any cluster. Mark it as non-empty before a client or peer learns of its first
+            // write.
             if let Some(net) = self.host.net.get() {
                 net.record_has_data(|| has_data(shard));
             }
         }
         if self.recorder.is_on() {
-            // A peer that `quorumor dev` has stopped still runs, but its packets are dropped. So its timeline shows no
-            // sends.
+            // A node that `quorumor dev` shows as stopped still runs, but its packets are dropped. Leave its sends out
+            // of its timeline.
             let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
             self.recorder.handled(now, shard, sends);
         }
@@ -88,8 +89,8 @@ impl Replica {
         None
     }
 
-    /// Sends pub/sub messages to the peers. Batched pushes and log decisions are sent first, so that the messages
-    /// follow the writes made before them.
+    /// Sends pub/sub messages to the peers. Batched pushes and log decisions are sent first, so that the messages leave
+    /// after the writes that were made before them.
     pub(super) fn send_published(&self, data: &mut Guarded, now: Time, messages: Vec<Published>) {
         if self.deadlines.pushes_due().is_some() || !self.is_local() {
             data.shard.run_strong(now, StrongInput::SendDecisions, &mut data.output);

@@ -16,8 +16,10 @@
 //!
 //! One command is never interrupted, so a `FLUSHALL` can hold the lock for seconds. That is why nothing that keeps a
 //! link alive waits for the lock. No thread holds it across an `.await` or a disk sync. Eviction holds several shards'
-//! locks, and cannot deadlock because it gives up on a busy one. A local read needs the lock only if it is slow, and
-//! such reads alternate with writers (see `turns`).
+//! locks, and cannot deadlock because it gives up on a busy one. A local read of named keys normally needs no lock. It
+//! takes the lock if it is slow or races with a write, and such reads alternate with writers (see `turns`).
+//!
+//! As an exception to the table, a Redis event loop waits for the lock in a few commands, such as `KEYS`.
 
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
@@ -196,8 +198,8 @@ impl<'a> ShardGuard<'a> {
         outcome
     }
 
-    /// Executes a plain `SET` without a task. Returns `None` if writes are refused or the mode has changed. The caller
-    /// then submits the command as a task.
+    /// Executes a plain `SET` without a task. Returns `None` if writes are refused, disk space is short or the mode has
+    /// changed. The caller then submits the command as a task.
     #[inline]
     pub(crate) fn set_plain(&mut self, key: &[u8], value: &[u8]) -> Option<Outcome> {
         if !self.takes_writes() || self.is_short_of_space() {

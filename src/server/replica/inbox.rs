@@ -18,8 +18,8 @@ use crate::protocol::message::Published;
 use crate::server::host::wall;
 use crate::task;
 
-/// The most bytes of peers' messages that wait: a few of the largest. Further ones are dropped, as a link with a full
-/// queue would drop them.
+/// The most bytes of peers' messages and pub/sub messages that wait: a few of the largest. Further ones are dropped, as
+/// a link with a full queue would drop them.
 const BYTES_MAX: usize = 256 << 20;
 
 /// How long a thread handles others' inputs before it leaves the rest to a thread of the blocking pool.
@@ -123,8 +123,8 @@ impl Replica {
         {
             return self.process(&mut guard.data, input);
         }
-        // Routed batches are not counted, and so never dropped: nothing would resend them, and their senders bound
-        // their size.
+        // Other inputs count as 0 bytes, and are never dropped. That includes routed batches: nothing would resend
+        // them, and their senders bound their size.
         let bytes = match &input {
             Work::Shard(Input::Message(_, envelope)) => envelope.message.bytes(),
             Work::Publish(messages) => messages.iter().map(Published::bytes).sum(),
@@ -154,13 +154,15 @@ impl Replica {
         }
     }
 
-    /// Handles the queued inputs for `DRAIN_TIME_MAX`, and then passes the rest to a thread of the blocking pool. While
-    /// any of the first `own_inputs` remain, it continues for up to `WATCH_INTERVAL` instead, after which the watchdog
-    /// would replace the event loop's thread.
+    /// Handles the queued inputs for `DRAIN_TIME_MAX`, and then passes the rest to a thread of the blocking pool.
+    ///
+    /// `own_inputs` is how many inputs the event loop wants to handle itself. Until those are done, the time limit is
+    /// `WATCH_INTERVAL` instead, after which the watchdog could replace the event loop's thread.
     fn drain(&self, mut own_inputs: usize) {
         let mut began = None;
         loop {
-            // Either the lock's holder sees the queued input, or this thread sees that the lock is free.
+            // One thread queues an input and then tries the lock, while another unlocks and then checks the queue. The
+            // fence ensures that at least one of them sees the other's change, so no input is left behind.
             fence(Ordering::SeqCst);
             if self.inbox.is_empty() {
                 // Nothing is left to handle, so wake the Redis event loops that wait for the lock.

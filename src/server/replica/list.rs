@@ -35,7 +35,7 @@ pub(crate) struct Replicas {
     /// The summed counters of deleted replicas, so that the node's counters never fall. Locked before a replica.
     deleted_counters: Mutex<Counters>,
     /// The incarnations under which deleted replicas wrote. The next replica of each shard inherits them, so that those
-    /// writes keep this node's name.
+    /// writes are still attributed to this node.
     incarnations: Mutex<BTreeMap<ShardId, Vec<u64>>>,
 }
 
@@ -118,8 +118,8 @@ impl Replicas {
         for replica in self.data() {
             apply_change_subscriptions(&replica);
             if has_new_subscriber && !host.is_closed() {
-                // The new subscriber expects events for existing TTLs, which needs a timer. An idle shard would not set
-                // one.
+                // The new subscriber must be told when existing keys expire. Wake the shard, because an idle one would
+                // not set a timer for that.
                 replica.handle(Input::Wake(wall()));
             }
         }
@@ -174,8 +174,10 @@ impl Replicas {
     }
 }
 
-/// Turns one replica's change events on or off, and likewise its tracking of changed keys for mirrors. It checks for
-/// subscribers under the shard's lock, so that a watch that ends cannot turn the events off for a watch that starts.
+/// Turns one replica's change events on or off, and likewise its tracking of changed keys for mirrors.
+///
+/// It checks for subscribers under the shard's lock. Otherwise a watch that ends could find none, and then turn the
+/// events off just after a new watch has turned them on.
 fn apply_change_subscriptions(replica: &Replica) {
     let (shard, host) = (&mut replica.lock().data.shard, &replica.host);
     shard.tell_changes(host.listeners.any_wants_changes() || host.change_queues.has_watches());

@@ -1,7 +1,7 @@
 //! Connects a data replica to the node's memory budget: passes the budget to the shard, and publishes the shard's
 //! usage.
 //!
-//! The replica's `account` is the usage that it last published. The control shard has none, and is not counted.
+//! The control shard publishes no usage, and is not counted.
 
 use super::{Guarded, Replica};
 use crate::protocol::lifecycle::budget::Usage;

@@ -1,7 +1,7 @@
 //! A replica: one node's copy of one shard, with its lock, journal and timer. `list` has all replicas of a node.
 //!
-//! A replica is *placed* if it is a data shard of a partitioned cluster. The other kind is the node's *home* replica:
-//! the only shard, or the control shard.
+//! A replica is *placed* if it is a data shard of a partitioned cluster; comments call it a *data shard* for short. The
+//! other kind is the node's *home* replica: the only shard, or the control shard.
 //!
 //! Start with `guard`, which has the rules of the lock, and then read `inbox` and `flush`.
 
@@ -84,7 +84,7 @@ pub(crate) struct Replica {
     pub(crate) turns: turns::Turns,
     /// [`Placed::serves_directly`] as of the last flush.
     serves_directly: AtomicBool,
-    /// The replica's last published part of the node's memory usage; `None` in the control shard.
+    /// This replica's part of the node's memory usage; `None` in the control shard.
     account: Option<Mutex<Usage>>,
     deadlines: Deadlines,
     event_log: EventLog,

@@ -88,8 +88,8 @@ impl Replica {
             return Vec::new();
         };
         data.output.comes_back = false;
-        // A deleted replica must write and send nothing more, and must not claim a durable copy. Only the agent's other
-        // messages go out.
+        // A deleted replica's shard must not write or send anything more. The agent's messages still go out, except for
+        // those that confirm a durable copy.
         if data.placed.as_ref().is_some_and(|placed| placed.is_deleted) {
             data.output.clear();
             data.shard.answered().clear();

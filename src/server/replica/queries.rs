@@ -1,7 +1,7 @@
 //! Requests to a replica that complete later: tasks, a mode switch, and queries about which peers hold a write.
 //!
-//! Peers acknowledge writes only when queried. A query travels on the same stream as the pushes, so it cannot overtake
-//! the write that it asks about.
+//! Peers do not acknowledge pushes, so a node has to query them. A query travels on the same stream as ordinary pushes,
+//! and cannot overtake them. It can overtake a large write, which has a stream of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -163,8 +163,9 @@ impl Replica {
         }
     }
 
-    /// Pushes this replica's writes, and returns whether each origin's writes in `vector` were confirmed by some peer
-    /// in time. A node calls this before it stops or leaves. `deadline` is called anew for each origin.
+    /// Returns whether each origin's writes in `vector` were confirmed by some peer in time. If eager pushes are off,
+    /// it first starts a round to send them. A node calls this before it stops or leaves. `deadline` is called anew for
+    /// each origin.
     pub(crate) async fn is_copied(
         &self,
         vector: &VersionVector,
@@ -205,7 +206,8 @@ impl Replica {
     }
 
     /// Asks each peer once whether it holds a write, and collects answers until `enough` members hold it or `within`
-    /// has passed. Returns an entry for each member, this node first.
+    /// has passed. This node counts towards `enough`. Returns an entry for each active or linked member, this node
+    /// first.
     pub(crate) async fn survey(&self, dot: Dot, enough: usize, within: Duration) -> Vec<Holder> {
         let mailbox = self.replies.open(ANSWERS_MAX);
         let sent_at = Instant::now();

@@ -32,8 +32,8 @@ const SUBSCRIPTION_TIME: Duration = Duration::from_secs(5);
 const REPORT_BYTES: usize = 64 << 10;
 const SHARD_BYTES_MIN: usize = 1 << 10;
 
-/// A node that is filled above this percentage of its limit when it first subscribes, as after a restart, waits for the
-/// first reports.
+/// If a node is filled above this percentage of its limit when it first subscribes, as after a restart, it delays
+/// eviction until the peers' first reports.
 const AWAIT_REPORTS_ABOVE_PERCENT: usize = 50;
 
 /// The messages of this exchange. They need a link of wire level 22.

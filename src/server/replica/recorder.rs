@@ -72,8 +72,8 @@ impl Recorder {
         let misses_notes =
             unread.is_none_or(|unread| unread > recording.notes.len().min(notes_max) as u64);
         let cursor_before = recording.cursor;
-        // Record the position if it has changed, since the rate limit may have skipped the last change. A viewer that
-        // misses notes gets it in any case, with all of the latest log slots.
+        // The rate limit may have skipped the last change of position, so check for one now. For a viewer that misses
+        // notes, forget the last position: it is then recorded again, with all of the latest log slots.
         recording.position.take_if(|_| misses_notes);
         recording.record_position(now, shard);
         let count = unread.unwrap_or(u64::MAX).saturating_add(recording.cursor - cursor_before);
@@ -173,6 +173,8 @@ mod tests {
     use crate::protocol::id::Origin;
     use crate::protocol::message::RoundId;
 
+    /// Floods the recorder with twice `RATE_MAX` messages a second. The notes stay within the rate and size limits, and
+    /// are freed when the lease ends.
     #[test]
     fn recording_is_bounded_and_ends_with_its_viewer() {
         let (recorder, shard) =

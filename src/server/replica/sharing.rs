@@ -5,7 +5,7 @@
 //! command. Other batches then add to the same output, and one flush serves all. Any other holder of the lock flushes
 //! first.
 //!
-//! A Redis event loop does not wait for the lock. It registers a waker, and serves its other connections.
+//! A Redis event loop normally does not wait for the lock. It registers a waker, and serves its other connections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::task::Waker;

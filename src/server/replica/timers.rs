@@ -72,10 +72,10 @@ impl Deadlines {
 
 /// Wakes the shard at the times that it requests. Runs on the QUIC thread, which also sends the resulting messages.
 ///
-/// That thread's coarse `Alarm` wakes no other thread, so it is used wherever a millisecond of delay does no harm: for
-/// long waits, for batched pushes, and at a voter (`ServiceState::Propose`), whose deadlines under load are always a
-/// few milliseconds away. Gossip's short waits use the precise timer, because a peer that forwards pushes may batch
-/// them for less than a millisecond.
+/// The precise `Timer` costs wake-ups of another thread, while the QUIC thread's coarse `Alarm` does not. So the
+/// `Alarm` is used wherever a millisecond of delay does no harm: for long waits, for batched pushes, and at a voter
+/// (`ServiceState::Propose`), which under load sets a new short deadline all the time. Gossip's short waits use the
+/// precise timer, because a peer that forwards pushes may batch them for less than a millisecond.
 pub(super) async fn run_timer(replica: Weak<Replica>) {
     while let Some(replica) = replica.upgrade() {
         let deadlines = &replica.deadlines;

@@ -2,8 +2,9 @@
 //! call of `Requests::submit_all`. Each task takes the path that `protocol::order` chooses.
 //!
 //! A task for one of the node's own replicas takes the same path whether or not the cluster is partitioned. A local
-//! read needs no lock. Other tasks lock their shard (`locks`), and share one push and one sync. The remaining tasks are
-//! *routed*: they are collected, and sent through their shards' routes when the batch ends.
+//! read normally needs no lock. The other tasks for those replicas lock their shard (`locks`), and share one push and
+//! one sync. In a partitioned cluster, tasks that cannot be executed here at once are *routed*: they are collected, and
+//! sent through their shards' routes when the batch ends.
 //!
 //! A listener may have several event loops, which are each other's *siblings*.
 
@@ -80,8 +81,8 @@ impl Submitted {
 impl<'a> Batch<'a> {
     /// Starts a batch. `thread` is the event loop that runs it, if any.
     ///
-    /// Only a batch on an event loop gets `Busy`; any other waits for the lock. Its pushes may also wait for those of
-    /// the next batch, so the event loop must call `Replica::flush_pushes_if_due`.
+    /// Only a batch on an event loop gets `Busy`; any other waits for the lock. An event loop's pushes may be held back
+    /// for those of its next batch, so the loop must call `Replica::flush_pushes_if_due`.
     pub(crate) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
         Self {
             requests: replicas.requests,
@@ -157,8 +158,8 @@ impl<'a> Batch<'a> {
             outbound.add(client.id, client.accepts_stale, token, (task, parts), |shard, part| {
                 let local = self.replicas.placed(shard)?;
                 if matches!(part.step, Step::Operation(Operation::Keys(Keys::All { .. }))) {
-                    // Wait for the lock. A routed `KEYS` could be left in the replica's inbox, and hold up another
-                    // event loop.
+                    // `KEYS` is slow, so wait for the lock and run it here. If it were routed, it could be left in the
+                    // replica's inbox, and another event loop would have to run it when it unlocks.
                     self.locks.wait_for(local);
                 }
                 // Route this part if its shard is busy. Other parts have been executed, so the task cannot be retried.
@@ -264,8 +265,8 @@ impl<'a> Batch<'a> {
         Ok(outcome.inspect(|it| self.replicas.record_write(local, it)))
     }
 
-    /// Reads some keys of a replica at one instant. It takes the lock only if the read is slow, or other threads keep
-    /// changing the keys.
+    /// Reads some keys of a replica at one instant. It takes the lock only if the read is slow, if other threads keep
+    /// changing the keys, or if it finds an expired key while the listener has other event loops.
     #[inline]
     pub(crate) fn read<T, K>(
         &mut self,
@@ -278,8 +279,9 @@ impl<'a> Batch<'a> {
     {
         self.locks.yield_to_siblings();
         let (reader, has_siblings) = (&local.replica.reader, self.locks.has_siblings());
-        // A slow read without the lock would block writers on other threads. A listener's only event loop needs no
-        // limit on its reads, because its clients wait for each other anyway.
+        // A read without the shard's lock still locks a part of the map, so a slow one would block writers on other
+        // threads. `limit` cuts such a read short. A listener's only event loop needs no limit, because its clients
+        // wait for each other anyway.
         let limit = Limit::new(!self.locks.is_only_loop());
         for _ in 0..READ_ATTEMPTS {
             let expired_reads_before = reader.expired_reads();

@@ -71,7 +71,8 @@ impl Backoff {
 
 impl Requests {
     /// Waits until each write has `count` copies in addition to the first, or until `deadline`. Returns the lowest
-    /// number of additional copies. Without writes, it counts the live replicas of the shard that has the fewest.
+    /// number of additional copies. Without writes, every live replica counts as a copy, and the shard with the fewest
+    /// decides.
     pub(crate) async fn wait_copies(
         &self,
         writes: &[Written],

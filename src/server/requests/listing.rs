@@ -1,5 +1,5 @@
-//! Builds the operations that list keys by prefix and that read a key's whole value, for watches, the dashboard and
-//! `Db`.
+//! Builds the operations that list keys by prefix and that read a key's whole value, and parses their answers. Watches,
+//! the dashboard, the CLI and `Db` use them.
 
 use crate::protocol::operation::{
     Answer, Argument, By, Hash, Keys, Lists, Operation, SCANNED_MAX, Sets, Sorted, Text,

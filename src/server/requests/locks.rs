@@ -5,7 +5,8 @@
 //! (`replica::sharing`).
 //!
 //! In a partitioned cluster, a batch may use one of the node's own replicas *directly*, bypassing the shard's route. It
-//! then reports its last write to the route, so that another replica waits for that write after a move.
+//! then reports its last write to the route. If the route later switches to another replica, that one must have the
+//! write before it answers this node.
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
@@ -58,7 +59,8 @@ struct BatchState {
     unflushed: Cell<Option<Unflushed>>,
     /// The last write that has not been reported to the shard's route.
     written: Cell<Option<Written>>,
-    /// Whether a task has gone through the route. Later tasks must follow it, so that they do not overtake it.
+    /// Whether the batch has stopped using this replica directly. That is final, because a direct task could overtake
+    /// one that has gone through the route.
     is_routed: Cell<bool>,
     /// Whether the batch has already failed to get this lock. It then does not spin for it again.
     was_busy: Cell<bool>,
@@ -114,8 +116,9 @@ impl<'a> OwnReplicas<'a> {
         (!state.is_routed.get()).then_some(BatchReplica { replica, state })
     }
 
-    /// Remembers a task's write, to report it to the shard's route at the next flush. A write covers the earlier ones
-    /// of its origin, so only an earlier write of another origin is reported at once.
+    /// Remembers a task's write, to report it to the shard's route at the next flush. Only the last write is
+    /// remembered, because it covers the earlier ones of its origin. If the origin has changed, the previous write is
+    /// not covered, and is reported at once.
     #[inline]
     pub(super) fn record_write(&self, local: BatchReplica<'_>, outcome: &Outcome) {
         if let Some((partition, new)) = self.partition.zip(outcome.written.last())

@@ -1,4 +1,4 @@
-//! The single entry point for tasks: sends each to its shard, and returns its outcome.
+//! The entry point for clients' tasks: sends each to its shard, and returns its outcome.
 //!
 //! A [`Batch`] sends each task on its path: to the local store, through the log or to another node. The Redis listener
 //! builds one per tick of its event loop. Other callers await [`Requests::submit`], which is a batch of one.
@@ -46,7 +46,8 @@ pub(crate) struct Client {
     pub(crate) id: u64,
     /// Whether a read in strong mode may be served from a replica's local data.
     pub(crate) accepts_stale: bool,
-    /// Whether the client has writes in the same batch, so that its reads must stay in order with them.
+    /// Whether the client's current run of tasks began with a write, so that its reads must keep their place among the
+    /// writes.
     pub(crate) is_writing: bool,
     /// Whether its command runs in constant time, regardless of the size of the data.
     pub(crate) is_brief: bool,
@@ -73,7 +74,8 @@ impl Requests {
         self.submit_all(&[(client, task)]).await.pop().expect("each task has an outcome")
     }
 
-    /// Executes tasks in their order, with no other request between those of one shard.
+    /// Executes tasks in their order, as one batch. Consecutive writes to one of this node's replicas are submitted
+    /// under one lock, so no other write comes between them.
     pub(crate) async fn submit_all(&self, tasks: &[(Client, &Task<'_>)]) -> Vec<Outcome> {
         let (submitted, position) = {
             let replicas = OwnReplicas::new(self);

@@ -93,6 +93,8 @@ mod tests {
         Written { shard: ShardId(shard), stamp, dot: Dot { origin, seq } }
     }
 
+    /// Each write is (shard, epoch, origin, sequence number). Both shards get a new origin in a later epoch, and origin
+    /// 2's outcomes arrive out of order.
     #[test]
     fn the_last_write_of_each_origin_is_kept_across_epochs() {
         let mut writes = Writes::default();

@@ -250,12 +250,14 @@ mod tests {
         };
         let mut feed = Feed::open(node.admin(), Query::new(b"", Detail::Mirror), vec![ShardId(0)]);
         while block_on(feed.next()).status != Status::Live {}
+        // Pauses the mirror as if a read had taken this long. The pause itself is 64 times longer.
         let pause = |feed: &Feed, milliseconds| {
             let cost = Duration::from_millis(milliseconds);
             node.admin().host.change_queues.pause(&feed.queue, cost, Instant::now());
         };
 
-        // The feed must wake by itself when the pause ends, without another write.
+        // A set of 100 members counts as large. The feed must wake by itself when the pause ends, without another
+        // write.
         pause(&feed, 10);
         add("large", 0..100);
         let batch = block_on(timeout(Duration::from_secs(20), feed.next())).unwrap();

@@ -96,6 +96,8 @@ mod tests {
         arrivals.record(&vector, || at(micros));
     }
 
+    /// Origin 3 enters the vector and leaves it again, which moves origin 5 to another index. The last two writes
+    /// arrive within one millisecond, and so share the later time.
     #[test]
     fn a_write_keeps_its_time_while_origins_come_and_go() {
         let mut arrivals = Arrivals::default();
@@ -109,6 +111,7 @@ mod tests {
         assert_eq!([time(5, 5), time(4, 1)], [None; 2]);
     }
 
+    /// One entry more than fits is recorded, so the first write's entry is evicted.
     #[test]
     fn a_forgotten_write_does_not_get_the_time_of_another() {
         let mut arrivals = Arrivals::default();

@@ -162,15 +162,18 @@ impl Samples {
         self.results.lock().add(now, now, NOT_ARRIVED);
     }
 
-    /// Records a mode switch: the recent results start over, and only the metrics count earlier writes.
+    /// Records a mode switch. The recent results start over, and writes that were issued before it count only in the
+    /// metrics.
     pub(super) fn record_switch(&mut self, now: Time) {
         let mut results = self.results.lock();
         results.recent.clear();
         results.switched_at = now;
     }
 
-    /// Opens a sample that waits for `members`. The caller sends the `linked` ones their arrival requests now. Returns
-    /// the sample's id, which is random because peers keep arrival requests across a restart of this node.
+    /// Opens a sample that waits for `members`. The caller sends the `linked` ones their arrival requests now.
+    ///
+    /// Returns the sample's id. It is random, because a peer may still answer a request from before this node's
+    /// restart, and that answer must not match a new sample.
     pub(super) fn start(
         &mut self,
         dot: Dot,
@@ -332,6 +335,7 @@ mod tests {
         assert_eq!(results(&samples), [NOT_ARRIVED]);
     }
 
+    /// The request is sent at 10 ms and answered at 1,000 ms, on a link whose usual round trip is 10 ms.
     #[test]
     fn odd_responses_do_not_shorten_the_time() {
         for (response, expected) in [
@@ -349,6 +353,8 @@ mod tests {
         }
     }
 
+    /// `FAR` has no link when two samples start. It later gets the request of the first and confirms it. The second
+    /// ends when `FAR` is no longer a member, with the time of `NEAR`.
     #[test]
     fn a_member_is_awaited_until_it_returns_or_is_retired() {
         let mut samples = Samples::new(Arc::default());
@@ -371,6 +377,8 @@ mod tests {
         );
     }
 
+    /// `NEAR` loses its link, so the first sample counts as `peer_lost` and the write that `NEAR` routed is forgotten.
+    /// The second sample and the proposed write time out. A response after the timeout changes nothing.
     #[test]
     fn unfinished_samples_are_counted_once_and_are_the_slowest() {
         let mut samples = Samples::new(Arc::default());

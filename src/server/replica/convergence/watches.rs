@@ -21,8 +21,8 @@ pub(super) struct ArrivalRequest {
     pub(super) requested_at: Time,
 }
 
-/// The requests by origin, and then by sequence number and sample id. So a check needs to look only at each origin's
-/// first request.
+/// The requests by origin, and then by sequence number and sample id. In this order, a check can stop at each origin's
+/// first request whose write has not arrived.
 #[derive(Default)]
 pub(super) struct ArrivalRequests {
     origins: BTreeMap<Origin, BTreeMap<(u64, u64), ArrivalRequest>>,

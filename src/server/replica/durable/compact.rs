@@ -79,7 +79,8 @@ impl Durable {
         // Without a refusal, a snapshot is worth writing only if it frees at least a quarter of its own size.
         let prevents_refusal =
             || began_segment && garbage >= self.sizes.live() / 4 && is_nearly_full();
-        // Deletes may use up `margin`. Starting at half of it leaves them the other half while the snapshot is written.
+        // Once new data is refused, deletes can append about one `margin` before the journal stops. A snapshot that
+        // starts at half a margin of garbage leaves them the other half while it is written.
         garbage >= space.margin / 2 && (self.is_short() || prevents_refusal())
     }
 }
@@ -165,8 +166,8 @@ impl Durable {
         }
     }
 
-    /// Writes a snapshot of all replicas, and returns its size. Returns `None` while a replica resyncs, because the
-    /// data that it has set aside for the resync is only in the journal.
+    /// Writes a snapshot of all replicas, and returns its size. Returns `None` if the node closes meanwhile. It also
+    /// does so if a replica resyncs, because the data that it has set aside for the resync is only in the journal.
     fn write_snapshot(&self) -> Result<Option<u64>, StorageError> {
         if let Some(replica) = live_replicas(&self.replicas)
             .iter()
@@ -183,14 +184,15 @@ impl Durable {
             return Ok(None);
         }
         let mut writer = self.journal.begin_snapshot()?;
-        // List the replicas only now: one that is created later has all its records in the segments that are kept.
+        // List the replicas after the snapshot has begun. One that is created even later is missing from the snapshot,
+        // but all its records are in new segments, which the snapshot does not replace.
         for replica in live_replicas(&self.replicas) {
             if !replica.export(&mut writer)? {
                 return Ok(None);
             }
         }
-        // The cells may reflect slots later than the exported log state. Those slots are in the journal, and `finish`
-        // waits until it is durable.
+        // The cells were copied after the log's state, so they may include the writes of later slots. That is safe,
+        // because those slots are in the journal, and `finish` waits until it is durable.
         Ok(Some(writer.finish()?.bytes))
     }
 }
@@ -200,6 +202,7 @@ impl Replica {
     /// released between slices. Returns false if it resyncs meanwhile or the node closes.
     fn export(&self, writer: &mut SnapshotWriter) -> Result<bool, StorageError> {
         let (mut append, mut scratch) = (Append::default(), Vec::new());
+        // A *piece* is a sequence of encoded records that is stored as one frame.
         let mut write = |piece: &[u8]| {
             if self.is_placed {
                 writer.write(tag::records(self.id, piece, &mut scratch))

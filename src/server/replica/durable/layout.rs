@@ -26,7 +26,7 @@ const SAMPLE_KEYS: usize = 256;
 pub(super) struct ResolvedLayout {
     /// `None` if the node is not partitioned.
     pub(super) layout: Option<Layout>,
-    /// Whether the layout comes from the flags, because the file is missing or damaged.
+    /// Whether no stored layout was found, so that `layout` comes from the flags.
     is_assumed: bool,
 }
 

@@ -44,8 +44,9 @@ pub(crate) struct RecoveredNode {
 
 /// Opens a data directory and recovers its shards. Blocks.
 ///
-/// `identity` and `layout` are for a new directory. `config` builds the configuration of a shard. `random` seeds the
-/// origins under which the recovered shards continue.
+/// `identity` and `layout` are used if the directory is new, or if `--salvage` replaces a lost file. A `layout` that
+/// contradicts the stored one is an error. `config` builds the configuration of a shard. `random` seeds the origins
+/// under which the recovered shards continue.
 pub(crate) fn recover_node(
     storage: &StorageConfig,
     identity: &NodeIdentity,

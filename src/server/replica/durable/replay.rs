@@ -1,5 +1,5 @@
-//! Replays a journal on two threads. The caller's thread reads, checks and decodes the frames. A second thread merges
-//! the decoded records (*pieces*) into each shard's recovery state.
+//! Replays a journal on two threads. The caller's thread reads and checks the frames, and decodes each frame's records
+//! into a `Piece`. A second thread merges those into each shard's recovery state.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, SyncSender};

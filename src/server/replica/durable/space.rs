@@ -53,8 +53,10 @@ impl Sizes {
         *self.files_offset.lock() = i128::from(bytes) - i128::from(appended_bytes);
     }
 
-    /// Estimates the bytes that a snapshot would free. It compares estimates only with each other, so that their error
-    /// cannot cause an endless series of snapshots.
+    /// Estimates the bytes that a snapshot would free.
+    ///
+    /// After a snapshot, the size of the files is taken from the estimate `live`, not from the disk. Otherwise an
+    /// estimate that is too low would show garbage right after each snapshot, and cause an endless series of them.
     pub(super) fn garbage(&self, appended_bytes: u64) -> u64 {
         let files = *self.files_offset.lock() + i128::from(appended_bytes);
         u64::try_from(files - i128::from(self.live())).unwrap_or(0)

@@ -23,7 +23,7 @@ use crate::task;
 /// An output's records above this size are moved into the journal instead of being copied.
 const LARGE_RECORDS_BYTES: usize = 1 << 20;
 
-/// Called with `true` once the journal is durable up to a position, or with `false` if it has failed.
+/// Called with `true` once the journal is durable up to a position, or with `false` if it has stopped before that.
 type Continuation = Box<dyn FnOnce(&Replica, bool) + Send>;
 
 /// One replica's work that waits for the journal.
@@ -183,7 +183,7 @@ impl Replica {
         }
     }
 
-    /// Handles a sync up to `position`. Called by the journal's sync thread.
+    /// Handles a sync up to `position`. Called by the journal's sync thread, or by a task that `append` has spawned.
     pub(crate) fn on_synced(&self, position: Position) {
         self.run_continuations();
         let last = {
