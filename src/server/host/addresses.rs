@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::Host;
-use super::send::wrap;
+use super::send::node_envelope;
 use crate::lock::Mutex;
 use crate::net::discovery::{Interface, interfaces};
 use crate::net::{Lane, Net, tick};
@@ -221,7 +221,7 @@ fn send_members(node: &Host, to: Vec<NodeId>, mut members: Vec<Member>) {
         return;
     }
     members.truncate(MEMBERS_MAX);
-    node.send(&to, Lane::Push, wrap(Message::Members { members }));
+    node.send(&to, Lane::Push, node_envelope(Message::Members { members }));
 }
 
 /// Whether an address is IPv6 link-local. Such an address needs a zone, which differs from machine to machine.

@@ -40,14 +40,14 @@ impl Conflicts {
     pub(crate) fn confirm_pending(
         &mut self,
         until: WallTime,
-        limit: Option<usize>,
+        memory_limit: Option<usize>,
         is_visible_again: impl Fn(&Record) -> bool,
     ) {
         let due = Vec::from_iter(self.pending.extract_if(.., |(record, _)| record.at <= until));
         for (record, must_log) in due {
             self.pending_bytes -= record.bytes();
             if !is_visible_again(&record) {
-                self.add(record, must_log, limit);
+                self.add(record, must_log, memory_limit);
             }
         }
     }
@@ -61,13 +61,13 @@ impl Conflicts {
         }
     }
 
-    fn add(&mut self, record: Record, must_log: bool, limit: Option<usize>) {
+    fn add(&mut self, record: Record, must_log: bool, memory_limit: Option<usize>) {
         if must_log {
             let count = self.unreported.as_ref().map_or(0, |(count, ..)| *count);
             let writer = self.writers.get(&record.loser.stamp.origin).cloned().flatten();
             self.unreported = Some((count + 1, record.key.clone(), writer));
         }
-        self.records.add(record, limit);
+        self.records.add(record, memory_limit);
         self.is_changed = true;
     }
 }

@@ -27,13 +27,13 @@ const HANDLER_SHIFT: u32 = 48;
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     futures: Mailboxes<Outcome>,
-    handlers: RwLock<Vec<HandlerSlot>>,
+    handlers: RwLock<Vec<HandlerEntry>>,
 }
 
 /// One place in the list of handlers. It outlives its `Answers`, so that the next handler in this place continues the
 /// count of issued tokens.
 #[derive(Debug)]
-struct HandlerSlot {
+struct HandlerEntry {
     answers: Weak<Answers>,
     issued: Arc<AtomicU64>,
 }
@@ -72,7 +72,7 @@ pub(crate) struct Mailboxes<T> {
 pub(crate) struct Mailbox<'a, T> {
     all: &'a Mailboxes<T>,
     pub(crate) token: Token,
-    pub(crate) opened: Instant,
+    pub(crate) opened_at: Instant,
     receiver: Receiver<T>,
 }
 
@@ -107,7 +107,7 @@ impl Pending {
         // Reuse the entry of a dropped handle. Its counter continues, so no token is reused.
         let free = handlers.iter().position(|handler| handler.answers.strong_count() == 0);
         let index = free.unwrap_or_else(|| {
-            handlers.push(HandlerSlot { answers: Weak::new(), issued: Arc::default() });
+            handlers.push(HandlerEntry { answers: Weak::new(), issued: Arc::default() });
             handlers.len() - 1
         });
         let handler = handlers.get_mut(index).expect("found or made above");
@@ -131,7 +131,7 @@ impl<T> Mailboxes<T> {
         let token = Token(self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = channel::bounded(capacity);
         self.open.lock().insert(token, sender);
-        Mailbox { all: self, token, opened: Instant::now(), receiver }
+        Mailbox { all: self, token, opened_at: Instant::now(), receiver }
     }
 
     /// Sends a message to a mailbox, or drops it if the mailbox is gone or full.

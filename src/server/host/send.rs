@@ -172,7 +172,7 @@ fn net_lane_of(lane: Lane) -> NetLane {
 
 /// Wraps a message that is for a whole node, not for one of its shards. The receiver ignores the shard, epoch and
 /// origin.
-pub(super) fn wrap(message: Message) -> Envelope {
+pub(super) fn node_envelope(message: Message) -> Envelope {
     let (shard, scope, epoch, origin) = (ShardId(0), Scope::default(), Epoch(0), Origin(0));
     Envelope { version: WIRE_VERSION, shard, scope, epoch, origin, message }
 }
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_frame_has_no_spare_capacity() {
-        let envelope = wrap(Message::Members { members: Vec::new() });
+        let envelope = node_envelope(Message::Members { members: Vec::new() });
         for _ in 0..2 {
             let frame = encode_frame(&envelope);
             assert_eq!(frame, codec::encode(&envelope));

@@ -27,7 +27,7 @@ pub(super) struct Reservation(Mutex<(u64, Option<Instant>)>);
 impl Reservation {
     /// Reserves the node for measurement `id` for `time`, unless another measurement holds it. A zero `time` releases
     /// the reservation.
-    pub(super) fn take(&self, id: u64, time: Duration) -> Result<(), Refusal> {
+    pub(super) fn reserve(&self, id: u64, time: Duration) -> Result<(), Refusal> {
         let (mut held, now) = (self.0.lock(), Instant::now());
         match *held {
             (holder, Some(until)) if holder != id && now < until => {

@@ -163,16 +163,16 @@ impl Probes {
                 return Ok(Outcome::Levels(levels));
             }
             // A peer asks whether the session's lease still runs here.
-            Command::Check if session()?.has_ended() => return Err(Refusal::NoSession),
+            Command::Check if session()?.has_ended_here() => return Err(Refusal::NoSession),
             Command::Check => {}
             // The remaining commands are those of `link test`.
             Command::Reserve(_)
-                if self.session.lock().as_ref().is_some_and(|it| !it.has_ended()) =>
+                if self.session.lock().as_ref().is_some_and(|it| !it.has_ended_here()) =>
             {
                 return Err(Refusal::Busy);
             }
             Command::Reserve(time) => {
-                self.reservation.take(id, time)?;
+                self.reservation.reserve(id, time)?;
                 admin.host.transfers.expect_load(admin.host.now() + time.min(LEASE));
             }
             Command::Ping { peers, count, pause } => {
@@ -197,10 +197,10 @@ impl Probes {
             return Err(Refusal::Failed(ABSENT_MEMBERS_ERROR.to_owned()));
         }
         // A zero time reserves nothing, but fails if a link test holds the reservation.
-        self.reservation.take(id, Duration::ZERO)?;
+        self.reservation.reserve(id, Duration::ZERO)?;
         // If an earlier session's lease has ended here, this new session proves that it has ended everywhere. Close it,
         // and give its cleanup time to finish.
-        let ended = self.session.lock().clone().filter(|it| it.has_ended());
+        let ended = self.session.lock().clone().filter(|it| it.has_ended_here());
         if let Some(session) = ended {
             session.close();
             task::sleep(3 * RETRY_INTERVAL).await;
@@ -300,7 +300,7 @@ impl Session {
 
     /// Whether the session was closed, or has been inactive here for `LEASE` and no linked peer reports a running
     /// lease.
-    async fn is_over(&self, admin: &Admin) -> bool {
+    async fn has_ended_everywhere(&self, admin: &Admin) -> bool {
         let Some(last_active) = *self.last_active.lock() else { return true };
         if last_active.elapsed() < LEASE {
             return false;
@@ -331,7 +331,7 @@ impl Session {
     }
 
     /// Whether the lease has ended at this node. A lease that is found expired can no longer be renewed.
-    fn has_ended(&self) -> bool {
+    fn has_ended_here(&self) -> bool {
         let mut expires = self.expires.lock();
         expires.take_if(|at| *at <= Instant::now());
         expires.is_none()
@@ -340,7 +340,7 @@ impl Session {
     /// Waits for the end of the lease, and restores the node's settings. Then tries to undo the session's changes to
     /// the cluster, until that succeeds or the node stops.
     async fn supervise(self: Arc<Self>, probes: Weak<Probes>, is_coordinator: bool) {
-        while !self.has_ended() {
+        while !self.has_ended_here() {
             self.pause(&probes, CHECK_INTERVAL).await;
         }
         // Every node but the coordinator skips its first attempt.
@@ -355,8 +355,8 @@ impl Session {
             let admin = &probes.admin;
             probes.replace_phase(None);
             retune(admin, None, &Variation::default(), admin.host.config.trace);
-            let is_over = self.is_over(admin).await;
-            if std::mem::replace(&mut may_clean_up, true) && is_idle && is_over {
+            let has_ended_everywhere = self.has_ended_everywhere(admin).await;
+            if std::mem::replace(&mut may_clean_up, true) && is_idle && has_ended_everywhere {
                 match self.undo(admin, &mut has_deleted).await {
                     Ok(()) => {
                         *probes.session.lock() = None;
@@ -385,28 +385,31 @@ impl Session {
             let marker = self.read_marker(admin).await?.and_then(|value| decode_marker(&value));
             Ok::<_, String>(marker.is_some_and(|(id, _)| id == self.id))
         };
-        if let Some((mode, epoch)) = self.terms.restore {
+        if let Some((original_mode, original_epoch)) = self.terms.restore {
             let current = describe(admin).await;
             // Fail, and so retry later, while this node cannot serve clients.
             current.unready.map_or(Ok(()), Err)?;
             // Switch back only if the session's switch is still the latest. Otherwise the mode was restored already, or
             // an operator has chosen one since.
             let last_strong = admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
-            let is_still_switched = match mode {
+            let is_still_switched = match original_mode {
                 // In a partitioned cluster, each aborted attempt of one shard also raises the epoch, so the session's
                 // switch need not have ended at `original_epoch + 1`. The marker then decides: it is deleted only after
                 // some node has restored the mode.
                 _ if current.structure.is_some_and(|it| it.layout.is_some()) => {
-                    current.mode != mode
-                        && (current.epoch.checked_sub(epoch) == Some(1) || has_own_marker().await?)
+                    current.mode != original_mode
+                        && (current.epoch.checked_sub(original_epoch) == Some(1)
+                            || has_own_marker().await?)
                 }
                 // The session switched to eventual mode. Each aborted attempt to switch back also raises the epoch, so
                 // check instead that no strong epoch has begun since the original one.
-                Mode::Strong => current.epoch > epoch && last_strong == Some(epoch),
-                Mode::Eventual => current.epoch.checked_sub(epoch) == Some(1),
+                Mode::Strong => {
+                    current.epoch > original_epoch && last_strong == Some(original_epoch)
+                }
+                Mode::Eventual => current.epoch.checked_sub(original_epoch) == Some(1),
             };
             if is_still_switched && !self.keeps_mode.load(Ordering::SeqCst) {
-                self.switch(admin, mode).await?;
+                self.switch(admin, original_mode).await?;
             }
         }
         if has_own_marker().await? {

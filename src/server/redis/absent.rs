@@ -181,7 +181,7 @@ impl Redis {
             let Response::Health { bound, .. } = response else { continue };
             let known = peers.entry(*node).or_default();
             known.linked_at = Some(Instant::now());
-            known.listener = match bound.map(|it| (it, addresses.of(*node, it))) {
+            known.listener = match bound.map(|it| (it, addresses.listener_address(*node, it))) {
                 Some((_, Some(address))) => Listener::At(address),
                 // The listener is public, but no known address of its machine fits yet.
                 Some((bound, None)) if !bound.ip().is_loopback() => Listener::Unknown,

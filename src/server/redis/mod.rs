@@ -136,9 +136,11 @@ impl Redis {
         self.remember_listeners(&responses);
         let addresses = PeerAddresses::new(&self.host, local);
         let listener = |(node, response)| match response {
-            Response::Health { bound, is_ready } => {
-                Some(PeerListener { node, address: addresses.of(node, bound?)?, is_ready })
-            }
+            Response::Health { bound, is_ready } => Some(PeerListener {
+                node,
+                address: addresses.listener_address(node, bound?)?,
+                is_ready,
+            }),
             Response::Subscriptions(_) => None,
         };
         responses.into_iter().filter_map(listener).collect()

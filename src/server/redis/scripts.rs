@@ -43,7 +43,7 @@ pub(crate) struct Scripts {
     home: Arc<Replica>,
     cache: Mutex<Cache>,
     /// When the first Redis listener opened.
-    opened: OnceLock<Instant>,
+    listening_since: OnceLock<Instant>,
     announcements: Semaphore,
     lookups: Semaphore,
 }
@@ -121,7 +121,7 @@ impl Scripts {
         Self {
             home,
             cache: Mutex::default(),
-            opened: OnceLock::new(),
+            listening_since: OnceLock::new(),
             announcements: Semaphore::new(EXCHANGES_MAX),
             lookups: Semaphore::new(EXCHANGES_MAX),
         }
@@ -129,11 +129,13 @@ impl Scripts {
 
     /// Records that clients can connect from now on, which starts `START_TIME`.
     pub(crate) fn open(&self) {
-        self.opened.get_or_init(Instant::now);
+        self.listening_since.get_or_init(Instant::now);
     }
 
     fn is_starting(&self) -> bool {
-        self.opened.get().is_some_and(|opened| opened.elapsed() < START_TIME)
+        self.listening_since
+            .get()
+            .is_some_and(|listening_since| listening_since.elapsed() < START_TIME)
     }
 
     /// Returns how many scripts this node has cached.

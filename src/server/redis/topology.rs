@@ -75,7 +75,7 @@ impl Redis {
         let (layout, stored) = (self.host.layout?, self.admin.requests.router.table());
         let addresses = PeerAddresses::new(&self.host, local);
         let endpoint = |(&node, entry): (&NodeId, &NodeEntry)| {
-            let address = entry.redis.and_then(|bound| addresses.of(node, bound));
+            let address = entry.redis.and_then(|bound| addresses.listener_address(node, bound));
             (node, Endpoint { node, address, is_up: addresses.is_linked(node) })
         };
         let this =
@@ -143,7 +143,7 @@ impl PeerAddresses {
     }
 
     /// Returns the address at which the client can reach a linked peer's listener, if any.
-    pub(super) fn of(&self, peer: NodeId, bound: SocketAddr) -> Option<SocketAddr> {
+    pub(super) fn listener_address(&self, peer: NodeId, bound: SocketAddr) -> Option<SocketAddr> {
         let (link, advertised) = self.peers.get(&peer)?.split_last()?;
         let has_link_address = |interface: &Interface| interface.addresses.contains(&link.ip());
         let is_on_this_machine =

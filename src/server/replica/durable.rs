@@ -77,7 +77,7 @@ pub(crate) struct Durable {
     /// Wakes the task `wake_synced_clients`.
     synced: Event,
     /// The replicas that write to this journal. The sync thread notifies them.
-    replicas: Arc<Replicas>,
+    replicas: Arc<AttachedReplicas>,
     pub(crate) recovered: Recovered,
     /// Set while a snapshot is being written, and for good once the journal is closed.
     snapshotting: AtomicBool,
@@ -91,10 +91,10 @@ pub(crate) struct Durable {
     callbacks: Mutex<Vec<Weak<Journaled>>>,
 }
 
-type Replicas = RwLock<BTreeMap<ShardId, Weak<Replica>>>;
+type AttachedReplicas = RwLock<BTreeMap<ShardId, Weak<Replica>>>;
 
 /// Returns the replicas that still exist.
-fn live_replicas(replicas: &Replicas) -> Vec<Arc<Replica>> {
+fn live_replicas(replicas: &AttachedReplicas) -> Vec<Arc<Replica>> {
     replicas.read().values().filter_map(Weak::upgrade).collect()
 }
 

@@ -47,12 +47,12 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    /// Whether an input that was queued at the last call is still waiting. `pushed_before` carries the number of inputs
+    /// Whether an input that was queued at the last call is still waiting. `enqueued_before` carries the number of inputs
     /// ever queued from one call to the next.
-    pub(super) fn is_held_up(&self, pushed_before: &mut usize) -> bool {
+    pub(super) fn is_held_up(&self, enqueued_before: &mut usize) -> bool {
         let (inputs, taken) = (self.inputs.lock(), self.taken.load(Ordering::Relaxed));
-        let pushed_at_last_call = std::mem::replace(pushed_before, taken + inputs.len());
-        taken < pushed_at_last_call
+        let enqueued_at_last_call = std::mem::replace(enqueued_before, taken + inputs.len());
+        taken < enqueued_at_last_call
     }
 
     fn is_empty(&self) -> bool {

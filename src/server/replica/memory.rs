@@ -9,7 +9,10 @@ use crate::protocol::lifecycle::budget::Usage;
 impl Replica {
     /// Returns the usage that this replica last published.
     pub(in crate::server) fn memory_usage(&self) -> Usage {
-        self.account.as_ref().map(|account| *account.lock()).unwrap_or_default()
+        self.published_usage
+            .as_ref()
+            .map(|published_usage| *published_usage.lock())
+            .unwrap_or_default()
     }
 
     /// Sets the node's limit under this replica's lock. The other replicas update their usage with their next output.
@@ -29,10 +32,12 @@ impl Replica {
     /// tracking.
     #[inline]
     pub(super) fn read_budget(&self, data: &mut Guarded) {
-        let (memory, Some(account)) = (&self.host.memory, &self.account) else { return };
+        let (memory, Some(published_usage)) = (&self.host.memory, &self.published_usage) else {
+            return;
+        };
         // A shard that still has a limit must also learn that the limit was lifted.
         if memory.is_limited() || data.shard.config().memory_bytes_max.is_some() {
-            data.shard.apply_budget(&memory.budget(), *account.lock());
+            data.shard.apply_budget(&memory.budget(), *published_usage.lock());
         }
         if self.reader.tracks_usage() {
             self.reader.track_usage(Some(self.host.now()));
@@ -42,13 +47,15 @@ impl Replica {
     /// Brings this replica's part of the node's usage up to date. Without a limit nothing is counted.
     #[inline]
     pub(super) fn publish_memory(&self, data: &mut Guarded) {
-        let (memory, Some(account)) = (&self.host.memory, &self.account) else { return };
+        let (memory, Some(published_usage)) = (&self.host.memory, &self.published_usage) else {
+            return;
+        };
         let new = match &data.placed {
             Some(placed) if placed.is_deleted() => Usage::default(),
             _ if !memory.is_limited() => return,
             placed => data.shard.memory_usage(placed.as_ref().is_none_or(|it| it.is_serving())),
         };
-        let old = std::mem::replace(&mut *account.lock(), new);
+        let old = std::mem::replace(&mut *published_usage.lock(), new);
         if old != new {
             memory.change(|budget| budget.usage = budget.usage.replace(old, new));
         }
@@ -57,7 +64,7 @@ impl Replica {
     /// Evicts if the node is over its target. Call it after unlocking the shard.
     #[inline]
     pub(super) fn evict_if_due(&self) {
-        if self.account.is_some() {
+        if self.published_usage.is_some() {
             self.host.memory.evict_if_due();
         }
     }

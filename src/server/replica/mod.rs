@@ -85,7 +85,7 @@ pub(crate) struct Replica {
     /// [`Placed::serves_directly`] as of the last flush.
     serves_directly: AtomicBool,
     /// This replica's part of the node's memory usage; `None` in the control shard.
-    account: Option<Mutex<Usage>>,
+    published_usage: Option<Mutex<Usage>>,
     deadlines: Deadlines,
     event_log: EventLog,
     convergence: Convergence,
@@ -137,7 +137,7 @@ impl Replica {
             sharing: Sharing::default(),
             turns: turns::Turns::default(),
             serves_directly: AtomicBool::new(false),
-            account: holds_user_keys.then(Mutex::default),
+            published_usage: holds_user_keys.then(Mutex::default),
             deadlines: Deadlines::new(),
             event_log: EventLog::new(id, is_placed),
             convergence,

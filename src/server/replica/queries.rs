@@ -125,7 +125,7 @@ impl Replica {
     ) -> Outcome {
         let outcome = match (known, mailbox) {
             // The shard eventually answers every request, unless the node is closed.
-            (None, Some(mailbox)) => mailbox.receive(mailbox.opened + REPLY_TIMEOUT).await,
+            (None, Some(mailbox)) => mailbox.receive(mailbox.opened_at + REPLY_TIMEOUT).await,
             (outcome, _) => outcome,
         };
         // If the sync fails, the outcome is unknown: the write is not durable, but it is in memory and peers may have
@@ -143,7 +143,7 @@ impl Replica {
         let mailbox = self.replies.open(1);
         let request = Input::Request(mailbox.token, Request::Switch(order));
         self.lock().change(|shard, now, output| shard.handle(now, request, output));
-        match mailbox.receive(mailbox.opened + REPLY_TIMEOUT).await {
+        match mailbox.receive(mailbox.opened_at + REPLY_TIMEOUT).await {
             Some(Reply::Switched(outcome)) => outcome,
             _ => Switched::Unknown,
         }
@@ -197,7 +197,7 @@ impl Replica {
             }
             if copies.confirmed() >= count || time_left(deadline).is_zero() {
                 // Also count the answers that are already queued. A deadline in the past does not wait.
-                while let Some(reply) = mailbox.receive(mailbox.opened).await {
+                while let Some(reply) = mailbox.receive(mailbox.opened_at).await {
                     copies.on_reply(&reply);
                 }
                 return copies.confirmed();

@@ -117,12 +117,12 @@ pub(super) async fn run_timer(replica: Weak<Replica>) {
 /// drives the node's transfers and updates the links' round trips. It runs on the QUIC event loop, since any other
 /// thread may be waiting for the shard.
 pub(super) async fn run_transfers(replica: Weak<Replica>) {
-    let mut pushed_before = 0;
+    let mut enqueued_before = 0;
     loop {
         tick(transfer::TICK).await;
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let host = &replica.host;
-        if replica.inbox.is_held_up(&mut pushed_before) {
+        if replica.inbox.is_held_up(&mut enqueued_before) {
             host.send_packets(host.transfers.report_busy(host.now()));
         }
         if !replica.is_placed

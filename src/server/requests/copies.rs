@@ -223,11 +223,11 @@ impl Requests {
         if let Some(replica) = self.answering_replica(shard) {
             return Some(replica.survey(dot, enough, within()).await);
         }
-        let replica = self.router.target(shard)?;
+        let target_node = self.router.target(shard)?;
         let call = async {
             let _permit = self.surveys.0.acquire().await;
             let survey = Command::survey(dot, enough, within());
-            self.home.host.command(replica, Some(shard), survey).await
+            self.home.host.command(target_node, Some(shard), survey).await
         };
         let time_limit = time_left(deadline).saturating_add(GRACE_TIME).min(CALL_TIME);
         match timeout(time_limit, Box::pin(call)).await {

@@ -70,7 +70,7 @@ struct Source {
     batches: Boxed<Batch>,
     status: Status,
     /// Whether the source began later than the watch, and the reader has yet to be told so with `Event::Lost`.
-    is_late: bool,
+    missed_start: bool,
 }
 
 impl Watch {
@@ -132,7 +132,7 @@ impl Watch {
                 source.batches =
                     stream::once_future(task::sleep(RETRY_PAUSE)).filter_map(|()| None).boxed();
             }
-            _ if std::mem::take(&mut source.is_late) => self.events.push(Event::Lost),
+            _ if std::mem::take(&mut source.missed_start) => self.events.push(Event::Lost),
             _ => {}
         }
         self.events.extend(batch.events);
@@ -177,7 +177,7 @@ impl Watch {
             let (query, is_local) = (self.query.clone(), node == Some(host.id));
             // Only a local feed that opens with the watch misses nothing. A mirror makes up for a late start by
             // listing.
-            let is_late = !query.is_mirror() && (!is_local || self.phase != Phase::Starting);
+            let missed_start = !query.is_mirror() && (!is_local || self.phase != Phase::Starting);
             let batches = match node {
                 None => {
                     stream::once(Batch::ended(format!("shard {} has no live replica", shards[0])))
@@ -189,7 +189,12 @@ impl Watch {
                 }
                 Some(peer) => remote::follow(Arc::clone(host), peer, query, shards.clone()).boxed(),
             };
-            self.sources.push_back(Source { shards, batches, status: Status::Opening, is_late });
+            self.sources.push_back(Source {
+                shards,
+                batches,
+                status: Status::Opening,
+                missed_start,
+            });
         }
     }
 }

@@ -35,15 +35,15 @@ impl Arrivals {
     /// Records the writes that `vector` has gained since the last call. Reads the clock only if there are any.
     pub(super) fn record(&mut self, vector: &VersionVector, now: impl Fn() -> Time) {
         let mut origin_count = 0;
-        for (index, (origin, held)) in vector.iter().enumerate() {
+        for (index, (origin, ranges)) in vector.iter().enumerate() {
             // The vector's origins have changed. Move this origin's last dot to its new index, or start it at 0.
             if self.held.get(index).is_none_or(|it| it.origin != origin) {
-                let known = self.held.iter().position(|it| it.origin == origin);
-                let seq = known.map_or(0, |known| self.held.remove(known).seq);
+                let old_index = self.held.iter().position(|it| it.origin == origin);
+                let seq = old_index.map_or(0, |old_index| self.held.remove(old_index).seq);
                 self.held.insert(index, Dot { origin, seq });
             }
             // `dense` is the highest sequence number without a gap before it.
-            let last = Dot { origin, seq: held.dense() };
+            let last = Dot { origin, seq: ranges.dense() };
             let after = std::mem::replace(&mut self.held[index], last).seq;
             if last.seq > after {
                 self.add(Entry { after, last, at: now() });

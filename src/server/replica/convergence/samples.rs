@@ -337,7 +337,7 @@ mod tests {
 
     /// The request is sent at 10 ms and answered at 1,000 ms, on a link whose usual round trip is 10 ms.
     #[test]
-    fn odd_responses_do_not_shorten_the_time() {
+    fn the_arrival_time_is_estimated_from_unusual_responses() {
         for (response, expected) in [
             // A wait that is longer than the exchange.
             (ArrivalReport { waited: Duration::MAX, ..report(0, 0, 10) }, 1_000),

@@ -41,7 +41,7 @@ pub(crate) fn examine_layout(
 
 impl ResolvedLayout {
     /// Determines a directory's layout. A new directory gets the `wanted` one.
-    pub(super) fn of(
+    pub(super) fn for_directory(
         directory: &Directory,
         wanted: Option<Layout>,
         salvage: bool,

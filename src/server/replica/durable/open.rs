@@ -11,7 +11,7 @@ use super::layout::ResolvedLayout;
 use super::replay::Replay;
 use super::space::{Sizes, live_bytes};
 use super::tag;
-use super::{Durable, Recovered, Replicas, live_replicas};
+use super::{AttachedReplicas, Durable, Recovered, live_replicas};
 use crate::lock::Mutex;
 use crate::net::NodeIdentity;
 use crate::protocol::cluster::layout::{CONTROL, Layout};
@@ -61,7 +61,7 @@ pub(crate) fn recover_node(
         (Directory::open(&storage.directory)?, Vec::new())
     };
     let had_journal = directory.has_journal()?;
-    let resolved = ResolvedLayout::of(&directory, layout, storage.salvage)?;
+    let resolved = ResolvedLayout::for_directory(&directory, layout, storage.salvage)?;
     let layout = resolved.layout;
     let Identified { identity, is_substitute } = identify(&directory, identity, storage.salvage)?;
     let config = |shard| config(identity.node_id(), layout.map(|layout| (layout, shard)));
@@ -70,7 +70,7 @@ pub(crate) fn recover_node(
     let mut replay = Replay::start(layout, hash_seed);
     let mut visit = |frame: RecoveredFrame<'_>| replay.read(frame.bytes);
     let mut progress = progress_logger(storage);
-    let replicas = Arc::<Replicas>::default();
+    let replicas = Arc::<AttachedReplicas>::default();
     let options = journal_options(storage, Arc::clone(&replicas));
     let opened = Journal::open(&directory, options, &mut visit, &mut progress);
     let (has_unknown_shard, mut recoveries) = (replay.has_unknown_shard, replay.finish());
@@ -137,7 +137,7 @@ fn progress_logger(storage: &StorageConfig) -> impl FnMut(Progress) {
 }
 
 /// Returns the options of a journal that notifies `replicas` after each sync.
-fn journal_options(storage: &StorageConfig, replicas: Arc<Replicas>) -> JournalOptions {
+fn journal_options(storage: &StorageConfig, replicas: Arc<AttachedReplicas>) -> JournalOptions {
     JournalOptions {
         salvage: storage.salvage,
         // This runs on the journal's sync thread.
