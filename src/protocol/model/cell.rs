@@ -4,10 +4,12 @@
 //! holds the value of a string, and writing or deleting it supersedes every other cell of the key with a lower stamp.
 //! Hash fields, set members and the like are cells with a non-empty field.
 //!
-//! Merging two versions of a cell takes the one with the greater [`Stamp`]. Nothing else decides, so merging is
-//! commutative, associative and idempotent by construction. That rule drops the loser of two concurrent writes, and
-//! such losses must be detectable. Each write therefore carries the versions of the cell that its writer had [`Seen`],
-//! which distinguishes exactly between an overwritten version and a concurrent one.
+//! Merging two versions of a cell takes the one with the greater [`Stamp`]. Only the members of sets are ordered by
+//! another rule (see `role`). Either way the order is total, so merging is commutative, associative and idempotent.
+//!
+//! A merge drops the loser of two concurrent writes, and such losses must be detectable. Each write therefore carries
+//! the versions of the cell that its writer had [`Seen`]. If the winner's writer had seen the loser, the loser was
+//! simply overwritten. Otherwise the two writes were concurrent.
 //!
 //! A write *covers* the dots directly before its own if they are earlier versions of the same cell. Of three `SET`s of
 //! one key with the dots 7, 8 and 9, a message then carries only the last, with `covers` set to 2.
@@ -110,7 +112,7 @@ pub enum Content {
 /// which the writer knew of the key's expirations. The other, which is never stored, holds the code of a keyspace
 /// event.
 ///
-/// A `Seen` takes 8 bytes when empty, as it is for every cell that only one origin has written.
+/// A `Seen` takes 8 bytes when empty, as it usually is in a key that only one origin has written.
 #[derive(Clone, PartialEq, Eq, Default)]
 #[allow(clippy::box_collection, reason = "one word in every cell instead of three")]
 pub struct Seen(Option<Box<Vec<Dot>>>);
@@ -124,8 +126,9 @@ pub struct CellWrite {
     pub field: Field,
     /// The value or tombstone.
     pub content: Content,
-    /// The versions of this cell that the writer knew, except its own earlier ones. A deletion also names the writer's
-    /// own latest version.
+    /// The versions that the writer knew of this cell, and of the cells that it supersedes or could be superseded by.
+    /// The writer's own earlier versions are implied, and only a deletion may name one. The log's writes take no
+    /// context from the store.
     pub seen: Seen,
 }
 
@@ -162,7 +165,7 @@ fn deserialize_cells<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Cells, 
 /// One write: a stamp and the cells that it changes atomically. Each cell has its own dot.
 ///
 /// A write shrinks as other nodes pass it on, because they omit cells that have been overwritten. The remaining cells
-/// travel in one message, as one `Write` per run of consecutive dots.
+/// travel in one message, as one `Write` for each stretch of consecutive dots.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Write {
     /// The write's position in the total order. The stamp's origin is the writer.
@@ -176,7 +179,8 @@ pub struct Write {
     /// How many dots directly before `seq` were writes to the same cell, which this write replaces. They need not be
     /// sent: a node that holds this write also holds those dots.
     pub covers: u32,
-    /// Whether each cell came from a separate request, so that readers may see some cells before the others.
+    /// Whether each cell came from a separate request, so that readers may see some cells before the others. This
+    /// release honors the flag in the writes that it receives, but never sets it in its own.
     pub apart: bool,
 }
 
@@ -464,8 +468,8 @@ impl Seen {
             .flatten()
     }
 
-    /// Removes the entries that a write with this `dot` and context `seen` already implies: its origin's earlier
-    /// writes, and everything in `seen`.
+    /// Removes the entries that a write with this `dot` and context `seen` already implies: the entry of the dot's
+    /// origin, whatever its sequence number, and all that `seen` contains.
     pub fn forget(&mut self, dot: Dot, seen: &Self) {
         if let Some(dots) = &mut self.0 {
             dots.retain(|ours| ours.origin != dot.origin && !seen.contains(*ours));
@@ -671,7 +675,7 @@ pub(crate) struct KeptCell {
     /// The sequence number of the cell's dot.
     pub(crate) seq: u64,
     pub(crate) cell: CellWrite,
-    /// The versions that this replica has merged, beyond those that the writer had seen.
+    /// The other versions that this cell has beaten at this replica, beyond those that its writer had seen.
     pub(crate) known: Seen,
 }
 
@@ -706,6 +710,8 @@ mod tests {
     #[test]
     fn malformed_writes_are_detected() {
         assert!(write().is_well_formed());
+        // In the valid write, the sequence number and the Lamport counter are both 1. So covering a dot would cover dot
+        // 0, and the sequence number 2 exceeds the counter.
         let mutations: [fn(&mut Write); 10] = [
             |write| (write.seq, write.stamp.lamport.0, write.covers) = (9, 9, COVERS_MAX + 1),
             |write| write.covers = 1,

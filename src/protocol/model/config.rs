@@ -65,9 +65,9 @@ pub const VOTERS_DEFAULT: usize = 5;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Durability {
-    /// Before they are acknowledged or sent. No crash loses an acknowledged write.
+    /// Before they are acknowledged. No crash loses an acknowledged write.
     Always,
-    /// Within an interval. A machine crash may lose the latest writes, unless peers have them.
+    /// Within an interval. In eventual mode, a crash may lose the latest writes, unless peers have them.
     #[default]
     Interval,
     /// Never. The data is only in memory and is lost when the process exits.
@@ -108,9 +108,9 @@ pub struct Config {
     pub interval: Duration,
     /// The most peers that receive a push directly from this node; see [`FANOUT_DEFAULT`].
     pub fanout: usize,
-    /// How long a relay batches writes before it forwards them. `None` means the time of one hop, estimated from the
-    /// measured round trips, so that batching at most doubles that hop; if a hop takes less than 1 ms, the relay does
-    /// not wait.
+    /// How long a relay batches writes before it forwards them. `None` means half of this node's shortest measured
+    /// round trip, so that batching at most doubles the time of a hop. That default is capped at 100 ms, and is zero if
+    /// it would be less than 1 ms.
     pub relay_window: Option<Duration>,
     /// The approximate size of one chunk of a delta; see [`DELTA_BYTES_MAX_DEFAULT`].
     pub delta_bytes_max: usize,
@@ -118,7 +118,8 @@ pub struct Config {
     pub lamport_jump_max: u64,
     /// The longest value that clients may write here; at most [`VALUE_BYTES_MAX`].
     pub value_bytes_max: usize,
-    /// The approximate memory limit for cells, above which clients' writes are refused.
+    /// The approximate memory limit for the cells and orphans of all the node's replicas together. A full node refuses
+    /// clients' writes that add data (`Replicated::is_full`).
     pub memory_bytes_max: Option<usize>,
     /// Whether a new cluster starts in strong mode. This does not override a mode that a switch has set.
     pub starts_strong: bool,
@@ -130,7 +131,7 @@ pub struct Config {
     /// The target number of voters, if this node bootstraps the voter group. It is capped at
     /// [`VOTERS_MAX`](crate::protocol::strong::VOTERS_MAX), and an even number is reduced by one.
     pub voters: usize,
-    /// Whether to emit an event for each write that becomes visible here.
+    /// Whether to emit an event for each write that becomes visible here, and for each round that this node opens.
     pub trace: bool,
     /// Seeds the hash maps against hash flooding. It has no visible effect.
     pub hash_seed: u64,

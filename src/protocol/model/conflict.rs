@@ -31,7 +31,8 @@ pub(crate) const BYTES_MAX: usize = 16 << 20;
 /// The part of the node's memory limit that the records may take, if that is less than `BYTES_MAX`.
 const MEMORY_SHARE: Share = Share { divisor: 64, bytes_min: 1 << 20 };
 
-/// Records that exceed their byte limit are shrunk to a sixteenth below it, so that the next record likely fits.
+/// When the records together exceed their byte limit, they are shrunk until a sixteenth of the limit is free, so that
+/// the next record likely fits.
 const HEADROOM_DIVISOR: usize = 16;
 
 /// The length to which a value is truncated when space runs out.
@@ -142,8 +143,9 @@ impl Record {
     /// Whether `other` shows that this record describes no real loss, because the loser's own writer had overwritten
     /// it.
     ///
-    /// That applies if this node never stored the loser, and `other` is a conflict between the same winner and a later
-    /// write by the loser's writer that replaces the loser.
+    /// For example, node A writes `a1` and then `a2` to a key, while node B concurrently writes `b`. If `a1` arrives
+    /// here and loses to `b`, and `a2` conflicts with `b` too, only the conflict between `a2` and `b` needs a record.
+    /// But if this node had stored `a1`, its record stays.
     fn is_outdated_by(&self, other: &Self) -> bool {
         let supersedes_loser = |later: &Side, concurrent: &Side| {
             concurrent.dot() == self.winner.dot()
@@ -163,7 +165,8 @@ impl Record {
 }
 
 impl ConflictRecords {
-    /// Records a TTL that lost a conflict. It applies to the key's lost values with lower stamps, from any writer.
+    /// Records a TTL that lost a conflict. It applies to the key's lost values with the same or a lower stamp, from any
+    /// writer.
     pub(crate) fn add_ttl(&mut self, key: &Key, stamp: Stamp, expires_at: WallTime) {
         let records = self.by_key.get_mut(key).into_iter().flatten();
         let losers = records.map(|record| &mut record.loser);
@@ -274,7 +277,8 @@ impl ConflictRecords {
     }
 
     /// Makes each recorded value expire no later than its key does now. `deadline_of` returns a key's current expiry
-    /// time. A losing string is exempt, because it had a TTL of its own. Returns whether any record changed.
+    /// time. A losing string is exempt, because the current TTL belongs to the value that replaced it. Returns whether
+    /// any record changed.
     pub(crate) fn apply_current_ttls(
         &mut self,
         deadline_of: impl Fn(&Key) -> Option<WallTime>,
@@ -414,8 +418,8 @@ mod tests {
 
     #[test]
     fn a_write_that_its_own_writer_had_overwritten_has_not_lost() {
-        // Origin 1 writes at 1 and 3, and origin 2 concurrently at 2. The loss of the first write counts only if this
-        // node had stored it.
+        // Origin 1 writes with the Lamport counters 1 and 3, and origin 2 concurrently with 2. The loss of the first
+        // write gets a record only if this node had stored that write.
         let concurrent = record("k", 2, 1).winner;
         let first = Record { winner: concurrent.clone(), was_held: false, ..record("k", 1, 1) };
         let second =
@@ -485,6 +489,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(16))]
 
+        /// Adds records with keys of up to 58 KB and values of up to 1 MiB. A memory limit of 64 MiB leaves 1 MiB for
+        /// all of them.
         #[test]
         fn every_record_is_kept_or_counted_within_the_share(
             added in prop::collection::vec((0..30usize, 0..21u32), 1..120),

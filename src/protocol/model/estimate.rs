@@ -1,10 +1,9 @@
-//! Estimates a link's recent round trip, loss and rates. Every decision that depends on the network uses these
-//! estimates.
+//! Estimates a link's recent round trip, loss and rates.
 //!
 //! The transport provides a [`Reading`] of each link twice a second. A reading has a *sample*: the time from a packet
 //! to its acknowledgement. The peer may delay that acknowledgement, so a sample gives only a lower and an upper bound
-//! on the round trip. The estimate falls as soon as one upper bound is below it. It rises only when the lower bounds of
-//! all recent samples are above it, so that a spike does not change it.
+//! on the round trip. The estimate falls as soon as one upper bound is below it. It rises only when all recent samples
+//! are above it, so that a spike does not change it.
 //!
 //! An *echo* is a ping that the peer answers at once, so it measures the round trip exactly. Echoes cost traffic, and
 //! are sent mainly to confirm a change. A steady link needs none, unless its round trip keeps a voter from being the
@@ -62,16 +61,17 @@ pub(crate) const LOSS_NOTABLE: f32 = 0.05;
 /// A node that moves at most this many bytes per reading is not loaded: that builds no lasting queue, even at 2 Mbit/s.
 const QUIET_BYTES: u64 = 64 << 10;
 
-/// With each reading, the peak traffic loses this fraction of itself.
+/// With each reading, the peak traffic falls by itself divided by this number.
 const PEAK_DECAY_DIVISOR: u64 = 128;
 
-/// The difference between round trips that noise may cause, beyond a factor of two.
+/// A round trip is clearly longer than another if it exceeds twice the other by more than this.
 const ROUND_TRIP_NOISE: Duration = Duration::from_millis(2);
 
-/// This many long samples in a row that were ignored because of load make an unconfirmed rise.
+/// A rise counts as unconfirmed once this many long samples in a row have been ignored because of load.
 const UNCONFIRMED_RISE_SAMPLES: u8 = 2;
 
-/// After this many readings without a reply, the link has an outage, and its packets do not count as loss.
+/// After this many readings in which nothing came back, the link counts as having an outage. The packets of an outage
+/// do not count as loss.
 const OUTAGE_READINGS: u8 = 2;
 
 /// What the transport has seen on a link since the last reading.
@@ -188,8 +188,8 @@ impl Load {
     /// what a link was measured to carry in that time, or 0 if no rate is known.
     pub(crate) fn is_high(&mut self, bytes: u64, capacity_bytes: u64) -> bool {
         self.peak = bytes.max(self.peak - self.peak / PEAK_DECAY_DIVISOR);
-        // Traffic up to a third of the capacity, or else four fifths of the peak, leaves the queues empty for some of
-        // the time. So it does not count as load.
+        // Traffic up to a third of the capacity leaves the queues empty for some of the time, so it does not count as
+        // load. If the capacity is unknown, the threshold is four fifths of the peak instead.
         let threshold = if capacity_bytes > 0 { capacity_bytes / 3 } else { self.peak / 5 * 4 };
         bytes > QUIET_BYTES.max(threshold)
     }
@@ -303,10 +303,11 @@ impl Estimate {
         self.add_sample((sample, sample), is_loaded);
     }
 
-    /// Makes the estimate precise, as a voter needs it: schedules the optional echoes, which check a small rise.
+    /// Makes the estimate precise, as a voter needs it to judge whether it is too far from the others to be the
+    /// primary. Schedules the optional echoes, which check whether the estimate is too low.
     ///
-    /// After the handshake or a fall, the estimate is only an upper bound. With `check_if_too_high`, echoes are also
-    /// scheduled in that case, once.
+    /// After the handshake or a fall, the estimate is only an upper bound, and so may be too high. With
+    /// `check_if_too_high`, echoes are scheduled in that case too, once.
     pub(crate) fn refine(&mut self, check_if_too_high: bool) {
         self.echoes_due = self.echoes_due.max(std::mem::take(&mut self.echoes_optional));
         if check_if_too_high && !std::mem::replace(&mut self.was_refined, true) {
@@ -314,9 +315,11 @@ impl Estimate {
         }
     }
 
-    /// Schedules periodic echoes until the round trip changes. Samples cannot show a fall that is smaller than the
-    /// acknowledgement delay, so without echoes a decision that penalizes this node for its round trip would last
-    /// forever.
+    /// Schedules periodic echoes until the estimate changes.
+    ///
+    /// A voter calls this while its round trips keep it from being the primary. Samples cannot show a fall that is
+    /// smaller than the acknowledgement delay, so without echoes the voter might never notice that its link has become
+    /// fast again.
     pub(crate) fn watch_for_fall(&mut self) {
         self.watched_round_trip = self.round_trip;
     }
@@ -459,6 +462,8 @@ mod tests {
         assert!(read_ten_times(&mut estimate, 4_000 * MS, LOADED).0 > 3_990 * MS);
     }
 
+    /// The round trip rises from 0.25 ms to 4 ms, which is less than `SAMPLE_ERROR_MAX`. The samples of the busy link
+    /// only cause echoes, and those raise the estimate.
     #[test]
     fn a_voter_sees_a_rise_within_the_error_of_samples() {
         let mut estimate = Estimate::default();
@@ -478,6 +483,7 @@ mod tests {
         assert_eq!(estimate.round_trip(), Some(4 * MS));
     }
 
+    /// Nothing arrives for three readings, and the next one reports 30 packets as lost.
     #[test]
     fn an_outage_is_not_loss() {
         let mut estimate = Estimate::default();
@@ -489,6 +495,8 @@ mod tests {
         assert_eq!(estimate.own_loss(), Some(0.0));
     }
 
+    /// After two readings in which nothing arrives, 30 packets become suspects. The peer then confirms that all of them
+    /// were lost.
     #[test]
     fn an_outage_is_not_loss_when_the_peer_confirms_it() {
         let mut estimate = Estimate::default();
@@ -502,6 +510,8 @@ mod tests {
         assert_eq!(estimate.own_loss(), Some(0.0));
     }
 
+    /// The sender loses 3 of 20 packets for 100 s, and then none. The receiver learns of the loss only from the
+    /// sender's reports.
     #[test]
     fn both_ends_see_loss_come_and_go() {
         let ([mut sender, mut receiver], mut now) = (<[Estimate; 2]>::default(), Time::START);

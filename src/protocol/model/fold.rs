@@ -292,8 +292,11 @@ impl Fold {
     }
 }
 
-/// Comparisons between vectors of one cluster whose folds may differ. They are for *stable* vectors, whose dots all
-/// members hold. A dot that was stable before a fold counts as part of every vector that is stable after the fold.
+/// Comparisons between vectors of one cluster whose folds may differ.
+///
+/// A fold removes origins, so such vectors cannot be compared dot by dot. Instead, a vector with a later fold counts as
+/// containing any vector with an earlier one. That is exact if the earlier vector was *stable* before the fold, which
+/// means that all members held its dots.
 impl VersionVector {
     /// Returns the floor of the vector's latest fold, or 0 if it has no marker.
     pub(crate) fn floor(&self) -> u64 {
@@ -380,11 +383,14 @@ mod tests {
                 && !holds(5_000, 1)
         );
         assert_eq!([3, 4, 9, 10].map(|seq| holds(1_000, seq)), [true, false, true, false]);
+        // A replica has missed a fold only if its vector has a lower floor, and an origin or marker that the fold
+        // knows. The origins 5 to 8 are unrelated.
         let mut held = vector(5..9);
         assert!(!second.is_successor_of(&held) && second.is_successor_of(&vector(5..1_001)));
         assert!(second.is_successor_of(&vector(0..1)), "it left before the dropped origins began");
         held.insert(first.parameters.marker);
         assert!(second.is_successor_of(&held) && !first.is_successor_of(&held));
+        // The marker of an abandoned fold, whose floor lies between those of the two folds.
         let mut abandoned = vector(0..1);
         abandoned.insert(marker(Lamport(15), 99));
         assert!(second.is_successor_of(&abandoned) && !first.is_successor_of(&abandoned));

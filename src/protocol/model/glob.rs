@@ -1,9 +1,9 @@
 //! Matches Redis' glob patterns: `*`, `?`, `[a-z]`, `[^a-z]`, and `\` to escape a character.
 //!
 //! The matcher backtracks only to the last star, because extending an earlier star's match cannot help. The work is
-//! therefore at most the pattern's length times the text's, whereas a client's pattern can make Redis' recursive
-//! `stringmatchlen` take exponential time. The results are the same as Redis', even for an unterminated class, which
-//! extends to the end of the pattern.
+//! therefore at most the pattern's length times the text's, whereas a client's pattern can make plain recursion take
+//! exponential time. The results are the same as those of Redis' `stringmatchlen`, even for an unterminated class,
+//! which extends to the end of the pattern.
 
 /// Whether `text` matches `pattern` from its first to its last byte.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
@@ -110,7 +110,7 @@ mod tests {
         }
     }
 
-    /// Checks the example patterns of the Redis manual.
+    /// Checks the example patterns of the Redis manual, and a few edge cases.
     #[test]
     fn patterns_of_the_manual() {
         for (pattern, matching, mismatching) in [

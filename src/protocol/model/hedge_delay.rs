@@ -1,5 +1,5 @@
-//! The hedging delay: how long a node waits for a reply to forwarded requests before it also sends them to another
-//! node.
+//! The hedge delay of requests: how long a node waits for a reply to forwarded or routed requests before it also sends
+//! them to another node. The delay after which a backup voter proposes is a different one (`strong::group::timing`).
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const HEDGE_DELAY_MAX: Duration = Duration::from_millis(1_250);
 /// The number of round trips that the delay allows for a reply, on top of `HEDGE_DELAY_MIN`.
 const REPLY_ROUND_TRIPS: u32 = 4;
 
-/// Derives the delay from how long replies have recently taken, which is the duration that it holds.
+/// Stores how long replies have recently taken, and derives the delay from that.
 #[derive(Debug, Default)]
 pub(crate) struct HedgeDelay(Duration);
 

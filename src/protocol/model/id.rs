@@ -1,21 +1,21 @@
 //! Identifiers of nodes, origins and shards.
 //!
-//! Each is a newtype, so that the compiler rejects a mix-up. An id is never taken from a message body if the transport
-//! can authenticate it: a [`NodeId`] is the hash of the public key in a connection's certificate.
+//! Each is a newtype, so that the compiler rejects a mix-up. The sender of a message is identified by its connection,
+//! and not by the message's body: a [`NodeId`] is the hash of the public key in the connection's certificate.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A running member, named by the first 16 bytes of the SHA-256 of its public key.
+/// The id of a node: the first 16 bytes of the SHA-256 of its public key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u128);
 
-/// One incarnation of a node as a writer.
+/// One incarnation of a node as a writer. The log of a strong epoch and the marker of a fold have origins too.
 ///
-/// 64 bits derived by hashing the node's id with a number that no earlier incarnation used; the
-/// chance that two of a million origins collide is about 3 in 10⁸.
+/// A node's origin is a 64-bit hash of its id and of a number that no earlier incarnation used. The chance that two of
+/// a million origins collide is about 3 in 10⁸.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Origin(pub u64);
 

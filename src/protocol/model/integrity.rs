@@ -31,8 +31,8 @@ pub(crate) enum Duty {
 }
 
 impl Integrity {
-    /// Whether the replica may perform `duty` now. A damaged replica may be alone and must keep working, so it performs
-    /// all duties except `Vouch`.
+    /// Whether the replica may perform `duty` now. A damaged replica may have no peer from which to get a full copy,
+    /// and must keep working without one. So it performs all duties except `Vouch`.
     pub(crate) fn permits(self, duty: Duty) -> bool {
         match self {
             Self::Sound => true,

@@ -1,11 +1,11 @@
 //! Counts majorities of voters and of members.
 //!
-//! A member that has shut down cleanly is *resting*, and is left out of the total, so that visiting nodes cannot
-//! outnumber the members that stay (see `lifecycle::roster::majority`). All other members count as *running*, even if
-//! they are down.
+//! A member that has announced a clean shutdown is *resting*. `Tally::is_majority` leaves it out of the total, so that
+//! nodes that took part briefly cannot outnumber the members that stay (see `lifecycle::roster::majority`). All other
+//! members count as *running*, even if they are down.
 
-/// If the members with a changed `--consistency` are a majority only of the running members, at least this many of them
-/// are needed to switch the mode.
+/// The fewest running members that can switch the mode by a changed `--consistency`, unless they are also a majority of
+/// all members, including the resting ones.
 pub(crate) const RUNNING_MIN: usize = 3;
 
 /// Returns the size of a majority of `all` members.
@@ -42,7 +42,7 @@ impl Tally {
         tally
     }
 
-    /// Returns how many more members must be chosen for a majority of all members.
+    /// Returns how many more members must be chosen for a majority of all members, including the resting ones.
     pub(crate) fn missing(self) -> usize {
         majority_of(self.all).saturating_sub(self.chosen)
     }
@@ -92,6 +92,8 @@ mod tests {
         assert!(tally(3, 0b111, 0b011).is_majority());
     }
 
+    /// Four of seven members are resting. Two of the other three are a majority of the running members, but too few to
+    /// switch. In a cluster of three, two are enough.
     #[test]
     fn a_switch_by_flag_needs_a_full_majority_or_three_running_members() {
         assert_eq!(tally(7, 0b111_1000, 0b011).missing(), 2);

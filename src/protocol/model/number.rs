@@ -20,7 +20,8 @@ const HEXADECIMAL_BYTES_MAX: usize = 64;
 /// The most decimal digits of an `i64`.
 const INTEGER_DIGITS_MAX: usize = 19;
 
-/// The binary exponent of a hexadecimal float is clamped to this magnitude. Each half of it then fits an `f64`.
+/// The binary exponent of a hexadecimal float is clamped to this magnitude, so that 2 to the power of half the exponent
+/// fits an `f64`.
 const BINARY_EXPONENT_MAX: i32 = 2_000;
 
 /// Why two numbers cannot be added.
@@ -58,14 +59,15 @@ pub fn float(bytes: &[u8]) -> Option<f64> {
     (!overflows).then_some(number)
 }
 
-/// Parses the score of a sorted set member. Like `float`, but also rejects a number that would underflow to zero.
+/// Parses a score or weight for a sorted set. Like `float`, but also rejects a number that would underflow to zero.
 pub fn exact_score(bytes: &[u8]) -> Option<f64> {
     let mut mantissa = bytes.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
     let is_zero = !mantissa.any(|digit| matches!(digit, b'1'..=b'9'));
     float(bytes).filter(|number| *number != 0.0 || is_zero)
 }
 
-/// Parses a bound of a score range. Overflow gives infinity, and underflow or an empty string gives zero.
+/// Parses a bound of a score range, or a weight for `SORT`. Overflow gives infinity, and underflow or an empty string
+/// gives zero.
 pub fn range_end(bytes: &[u8]) -> Option<f64> {
     if bytes.is_empty() { Some(0.0) } else { parse_nearest_float(bytes.trim_ascii_start()) }
 }
@@ -104,8 +106,8 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
     Some(if negative { -number } else { number })
 }
 
-/// Adds two numbers given as text. If both fit the fixed-point format, the sum is exact in decimal, as users expect and
-/// as a Redis with 128-bit floats computes it.
+/// Adds two numbers given as text. If both fit the fixed-point format, they are rounded to `FRACTION_DIGITS` and added
+/// exactly in decimal, as users expect and as a Redis with 128-bit floats computes it.
 pub(crate) fn sum(one: &[u8], other: &[u8]) -> Result<String, FloatSumError> {
     let (first, second) = (float(one), float(other));
     let (Some(first), Some(second)) = (first, second) else { return Err(FloatSumError::NotFloat) };

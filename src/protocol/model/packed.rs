@@ -1,9 +1,9 @@
 //! A compact encoding of the writes in a message, which omits whatever follows from the previous write.
 //!
 //! A delta consists mostly of consecutive writes of one origin: each has the next sequence number and a slightly
-//! greater Lamport counter. So only an origin's first write names the origin, counters are encoded as differences, and
-//! a repeated key is omitted. That cuts the overhead beside a cell's field and value from about 33 bytes to 6, or 7
-//! with a new key.
+//! greater Lamport counter. So a write names its *writer*, the epoch and origin, only if that differs from the previous
+//! write's. Counters are encoded as differences, and a repeated key is omitted. That cuts the overhead beside a cell's
+//! field and value from about 33 bytes to 6, or 7 with a new key.
 //!
 //! In a message the writes are one byte string in this custom format. A busy node decodes hundreds of thousands per
 //! second, and MessagePack, which tags every part with its type, accounted for a third of that cost.
@@ -21,8 +21,8 @@
 //! - its cells, each with a flags byte, the key unless it equals the previous cell's, the field, the value unless it is
 //!   a tombstone, and any dots that its writer had seen.
 //!
-//! Invariant: any writes round-trip unchanged. Differences wrap around, so every number can be encoded, and no input
-//! overflows.
+//! Invariant: any writes within `UNPACKED_BYTES_MAX` round-trip unchanged. Differences wrap around, so every number can
+//! be encoded, and no input overflows.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
@@ -69,7 +69,7 @@ impl Expected {
         Self { writer: Some((epoch, origin)), lamport: lamport.0, seq }
     }
 
-    /// Returns the base for a writer's first write, whose counters are encoded in full.
+    /// Returns the base for a write whose writer differs from the previous write's. Its counters are encoded in full.
     fn for_new_writer(epoch: Epoch, origin: Origin) -> Self {
         Self { writer: Some((epoch, origin)), lamport: 0, seq: 0 }
     }

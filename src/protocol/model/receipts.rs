@@ -11,8 +11,8 @@ use super::id::{Origin, ShardId};
 use super::stamp::Dot;
 use super::version::VersionVector;
 
-/// The initial time resolution. When `Receipts` is full, it doubles the resolution, up to `RESOLUTION_MAX`, so that
-/// more entries can be merged.
+/// The initial time resolution. When the list of entries is full, `Receipts` merges entries that arrived at nearly the
+/// same time, and doubles the resolution up to `RESOLUTION_MAX` until that frees enough of them.
 const RESOLUTION_MIN: Duration = Duration::from_micros(100);
 const RESOLUTION_MAX: Duration = Duration::from_secs(1);
 
@@ -38,7 +38,7 @@ struct Entry {
 }
 
 impl Receipts {
-    /// Creates an empty record with at most `entries_max` entries. If even the coarsest resolution leaves no room,
+    /// Creates an empty list with room for `entries_max` entries. If even the coarsest resolution leaves no room,
     /// further dots get no time.
     pub(crate) fn new(entries_max: usize) -> Self {
         let (known, entries) = Default::default();
@@ -62,7 +62,7 @@ impl Receipts {
         }
     }
 
-    /// Returns a function that tells when a dot arrived, or `None` if it has not.
+    /// Returns a function that tells when a dot arrived, or `None` if no time was recorded for it.
     pub(crate) fn times(&mut self) -> impl Fn(ShardId, Dot) -> Option<Duration> + '_ {
         self.sort();
         let entries = &self.entries;
@@ -125,7 +125,8 @@ mod tests {
         Dot { origin: Origin(1), seq }
     }
 
-    /// A dot after a gap counts at once, and one that leaves the vector and returns keeps its first time.
+    /// Dot 3 arrives before the dots 1 and 2, and counts at once. It then leaves the vector and returns, and keeps its
+    /// first time.
     #[test]
     fn a_dot_has_the_time_at_which_the_vector_first_contained_it() {
         let (mut receipts, mut vector) = (Receipts::new(100), VersionVector::default());
@@ -142,6 +143,7 @@ mod tests {
         assert_eq!(seconds(ShardId(1)), [None, Some(4), None, None, None]);
     }
 
+    /// 1,000 dots arrive 10 µs apart, and must fit into 64 entries. The resolution that this needs is at most 400 µs.
     #[test]
     fn a_full_record_times_dots_late_by_at_most_its_resolution() {
         let (mut receipts, arrival) = (Receipts::new(64), |seq| Duration::from_micros(10 * seq));

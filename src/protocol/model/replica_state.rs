@@ -66,10 +66,10 @@ pub(crate) enum Freshness {
 /// Why a replica's copy is known to lack much of the data. Each message completes a sentence after "because".
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Gap {
-    /// The replica is catching up now.
+    /// The replica is catching up or resyncing now.
     #[error("it is still syncing from its peers")]
     Syncing,
-    /// A catch-up has begun, and has not finished.
+    /// A member is still far ahead, or a long catch-up has begun and is not known to have finished.
     #[error("it has not finished syncing from a peer")]
     Unsynced,
     #[error("its data directory was damaged, and no member has repaired it yet")]
@@ -81,8 +81,8 @@ pub(crate) enum Gap {
 /// What a request needs of the data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
-    /// The request reads no data. A plain `SET` is such a request: the handshake has raised the Lamport counter above
-    /// all missing writes, so the `SET` wins over them whenever they arrive.
+    /// The request reads no data. A plain `SET` is such a request. A peer's handshake raises this node's Lamport
+    /// counter to the peer's, so the `SET` wins over the older writes that the node still has to fetch from that peer.
     Nothing,
     /// The value that the mode promises.
     Value,
@@ -134,7 +134,8 @@ impl ReplicaState {
         // A stale read needs neither the log nor the mode, so any replica that has not halted answers it locally.
         let service =
             if need == Need::StaleValue && self.service != Halted { Local } else { self.service };
-        // These three waits may end in `Local`, so a request that is held for one of them counts as reading the copy.
+        // These three waits may end in `Local`, and the held request would then read this replica's copy. So it must
+        // wait for the copy to catch up too.
         let reads_copy = need != Need::Nothing
             && matches!(
                 service,
@@ -160,7 +161,7 @@ impl ReplicaState {
         self.freshness != Freshness::Current
     }
 
-    /// Whether the replica runs, knows the mode and is not behind.
+    /// Whether the replica has not halted, knows the mode and is not behind.
     #[inline]
     pub(crate) fn is_current(self) -> bool {
         !self.is_behind()

@@ -15,22 +15,22 @@
 //! | `z` member | score, 8 bytes | a member of a sorted set |
 //! | `x` … | see `command::direct::streams::layout` | a part of a stream |
 //!
-//! Numbers are big-endian, and signed ones have their sign bit flipped, so that fields sort numerically and a list is
-//! stored in order.
+//! Numbers are big-endian, so that fields sort numerically. The number of a list element is signed, and has its sign
+//! bit flipped, so that a list is stored in order.
 //!
 //! Three roles have their own merge rules. To *cover* a cell means to supersede it.
-//! - A count is covered by a string or deletion whose stamp is above the count's start stamp, rather than its own
 //! - A count has a *start stamp*: the stamp at which its origin began to add up the sum. A string or deletion covers
 //!   the count if its stamp is above that start stamp, even if it is below the count's own. A sum that an origin began
 //!   before a `SET` is therefore covered as a whole.
-//! - A set member has one cell per adding origin, and a removal is a tombstone in that cell. Of two versions, the one
-//!   that knows the origin's later add wins. Ties go to the removal, then to the greater stamp. So an add that the
-//!   remover had not seen survives, whatever the stamps. The [`crate::protocol::model::cell::Seen`] that every removal
-//!   carries says which adds it had seen.
+//! - A set member has one cell per adding origin, and a removal is a tombstone in that cell. The removal's
+//!   [`crate::protocol::model::cell::Seen`] says which add it had seen. Of two versions, the one that is or has seen
+//!   the origin's later add wins. Ties go to the removal, then to the greater stamp. So an add that the remover had not
+//!   seen survives, whatever the stamps.
 //! - An end marker covers older cells whose writers did not know of an expiry at this deadline or a later one. So nodes
-//!   that recreate an expired key concurrently keep each other's writes (see `expiry`).
+//!   that recreate an expired key concurrently keep each other's writes (see `store::ends`).
 //!
 //! A fold replaces the counts of the origins that it drops by one *merged count*, which holds their total.
+//! ARCHITECTURE.md calls that cell a sum.
 //!
 //! The fields of reserved keys have their own formats, and no roles.
 //!
@@ -214,9 +214,10 @@ pub(crate) fn deadline_field() -> Field {
     Field::new(&DEADLINE_NAME)
 }
 
-/// The deadline of a *blank* end marker, which covers nothing, and only records when its key was recreated. It is
-/// written if other members may have purged the expired key already, because a real marker would cover their new
-/// writes.
+/// The deadline of a *blank* end marker, which covers nothing, and only records when its key was recreated.
+///
+/// It is written once all members have agreed to purge the expired key. Another member may then have purged the key and
+/// written it anew, without knowing of the expiry any more. A real marker would cover that write.
 pub(crate) const BLANK_END_DEADLINE: WallTime = WallTime(0);
 
 /// Whether a write to this field of a client's key removes the key's cells that the writer had stored. That is true of
@@ -393,7 +394,8 @@ pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
     if field.is_empty() || key.is_reserved() { Role::Other } else { Role::of(field) }
 }
 
-/// Returns the stamp that a whole-key write must exceed to cover a cell with this role, stamp and content.
+/// Returns the stamp that a whole-key write or an end marker must exceed to cover a cell with this role, stamp and
+/// content: the start stamp of a count, and otherwise the cell's own stamp. This is unrelated to the floor of a fold.
 #[inline]
 pub(crate) fn floor(role: Role, stamp: Stamp, content: &Content) -> Stamp {
     match (role, content) {
@@ -424,7 +426,7 @@ pub(crate) fn restart_count(cell: &mut CellWrite) {
     }
 }
 
-/// Whether a count has no start stamp. It then begins with its own write, so no earlier version of it exists.
+/// Whether a count has no start stamp. It then begins with its own write, so its sum includes no earlier increments.
 pub(crate) fn is_first_count(content: &Content) -> bool {
     content.value().is_some_and(|value| value.len() == SUM_BYTES)
 }
@@ -441,8 +443,9 @@ pub(crate) fn score(value: &[u8]) -> f64 {
 
 /// Encodes a merged count: the sum, `MERGED_COUNT_TAG`, and the stamp of the `latest` increment, or zeros.
 ///
-/// The stamp is cut to 16 bytes by dropping the lower half of its origin. The count starts at its cell's stamp, because
-/// the tag reads as a start stamp of the highest epoch.
+/// The stamp is cut to 16 bytes by dropping the lower half of its origin, so that the value is as long as an ordinary
+/// count's. `count_start` reads the tag as the highest epoch of a start stamp. That exceeds the cell's stamp, so a
+/// merged count starts at its cell's stamp.
 pub(crate) fn merged_count(sum: i64, latest: Option<Stamp>) -> Content {
     let packed = latest.map_or(0, |stamp| {
         u128::from(stamp.epoch.0) << 96

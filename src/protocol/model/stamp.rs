@@ -13,8 +13,8 @@
 //! The `seq` of a dot is at most the Lamport counter of its stamp. A vector with sequence numbers above all counters
 //! seen is therefore invalid.
 //!
-//! The epoch is the most significant part of a stamp: it grows whenever a cluster changes its consistency mode, so that
-//! a delayed write with a huge counter never beats a write from a later epoch.
+//! The epoch is the most significant part of a stamp, so a delayed write with a huge counter never beats a write from a
+//! later epoch. The epoch grows with every mode switch, even an aborted one.
 
 use std::fmt;
 
@@ -72,8 +72,7 @@ pub struct Dot {
 }
 
 impl Stamp {
-    /// Formats the stamp as all human-readable output does: `Lamport 5 at bob`. `Display` gives the exact form, for
-    /// programs.
+    /// Formats the stamp for people: `Lamport 5 at bob`. `Display` gives the exact form, for programs.
     pub(crate) fn written_at(self, writer: &str) -> String {
         format!("Lamport {} at {writer}", self.lamport.0)
     }

@@ -4,9 +4,9 @@
 //! each origin, an [`Intervals`] holds the exact set of sequence numbers, as ranges. The ranges are sorted, never empty
 //! and separated by at least one missing number. So equal sets have equal representations, and therefore equal hashes.
 //!
-//! A vector only grows, until a fold drops its finished origins. For each dot in its vector, a node either holds the
-//! cell or has replaced it with a greater version. `gossip::delta` explains how that stays true during concurrent
-//! writes.
+//! A replica's vector normally only grows, until a fold drops its finished origins. For each dot in the vector, the
+//! replica holds the cell, or no longer needs it: it was superseded, collected as a tombstone, or purged after its
+//! expiry. `gossip::delta` explains how that stays true during concurrent writes.
 
 use serde::de::Error;
 use serde::ser::SerializeSeq;
@@ -29,8 +29,8 @@ pub const RANGES_PUSHED_MAX: usize = 16_384;
 
 /// The most ranges, of all origins together, that a vector from a peer may have; 64 MiB of memory.
 ///
-/// During a full sync a node holds, until the end of the delta, only the dots that it was sent, which can be as many
-/// ranges as there are cells.
+/// Until a delta ends, its receiver gains only the dots of the cells that it was sent. Overwritten cells leave gaps
+/// between those, so a long delta can cause as many ranges as it has cells.
 pub const RANGES_MAX: usize = 4 << 20;
 
 /// The most origins a vector may name; one takes about 100 bytes.
@@ -396,7 +396,7 @@ impl VersionVector {
     /// safe.
     pub fn to_send(&self) -> Self {
         let mut copy = self.clone();
-        // A full sync may bring cells of more folded origins than a peer accepts in a vector, so leave out the surplus.
+        // A resync may bring the cells of more dropped origins than a peer accepts in a vector. Leave out the surplus.
         self.origins.keys().skip(ORIGINS_MAX).for_each(|origin| copy.forget(*origin));
         if copy.ranges <= RANGES_MAX {
             return copy;
@@ -411,7 +411,7 @@ impl VersionVector {
         copy
     }
 
-    /// Splits the dots into vectors of at most `ranges_max` ranges, and calls `on_piece` with each.
+    /// Splits the dots into vectors of at most `ranges_max` ranges, and calls `on_subset` with each.
     pub(crate) fn for_each_piece(&self, ranges_max: usize, mut on_piece: impl FnMut(&Self)) {
         let mut piece = Self::default();
         for (origin, held) in &self.origins {
@@ -719,6 +719,7 @@ mod tests {
 
     #[test]
     fn malformed_ranges_are_refused() {
+        // A gap without a length, two ranges that touch, and two sequence numbers above 64 bits.
         for numbers in [vec![0], vec![0, 1, 0, 1], vec![u64::MAX, 0], vec![0, 3, u64::MAX, 5]] {
             let bytes = rmp_serde::to_vec(&numbers).unwrap();
             assert!(rmp_serde::from_slice::<Intervals>(&bytes).is_err(), "{numbers:?}");
