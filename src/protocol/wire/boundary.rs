@@ -27,10 +27,11 @@ use crate::protocol::store::Fingerprint;
 
 pub use super::outcome::Token;
 
-/// The maximum size of a message on the push stream. A larger write gets a stream of its own.
+/// The most bytes of writes in one push on the push stream. A larger write, or a larger message of strong mode, gets a
+/// stream of its own.
 pub const PUSH_BYTES_MAX: usize = 64 * 1024;
 
-/// An event for a shard to handle.
+/// Something for a shard to handle.
 #[derive(Debug)]
 pub enum Input<'a> {
     /// A request from a client or an operator.
@@ -135,7 +136,7 @@ pub enum Reply {
         /// The write's stamp and the dot of its last cell, if anything was written.
         written: Option<(Stamp, Dot)>,
     },
-    /// A plain write or delete succeeded.
+    /// A plain write or delete succeeded, or a roster entry was written.
     Written {
         /// The write's stamp.
         stamp: Stamp,
@@ -148,7 +149,7 @@ pub enum Reply {
     Nothing,
     /// Rejected: the key is reserved for internal use.
     Reserved,
-    /// Rejected: there is no such member, or this node cannot retire it.
+    /// Rejected: the node to retire is no active member, or is this node itself.
     Unknown,
     /// The requested resync or rejoin has started.
     Begun,
@@ -190,9 +191,10 @@ impl Reply {
 /// The stream on which a message travels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
-    /// The long-lived stream of pushes.
+    /// The long-lived stream for pushes, and for small messages such as handshakes, reports and queries.
     Push,
-    /// The long-lived stream for the replicated log and mode switches, whose messages must not queue behind bulk data.
+    /// The long-lived stream for messages that must not queue behind bulk data: those of the replicated log and of mode
+    /// switches, and the control frames of transfers.
     Vote,
     /// A stream for one exchange, such as one direction of a round or one large push.
     Exchange {
@@ -250,7 +252,7 @@ pub struct Output {
 /// A shard's counters since the node started, for status and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Counters {
-    /// Writes accepted from clients.
+    /// Writes that this node has issued outside the log, for clients or internally.
     pub writes_local: u64,
     /// Writes from peers that were missing here.
     pub writes_remote: u64,
@@ -266,26 +268,28 @@ pub struct Counters {
     pub deltas_filled: u64,
     /// Incoming and outgoing deltas that were abandoned.
     pub deltas_given_up: u64,
-    /// How often a peer had the same version vector but a different fingerprint, which means corruption.
+    /// How often a peer was reported to have the same version vector but a different fingerprint, which means
+    /// corruption. The reports are rate-limited.
     pub damage: u64,
-    /// Messages refused: another shard, epoch or scope, or a quarantined peer.
+    /// Messages refused, for example because they have another shard, epoch or scope, or come from a quarantined peer.
     pub messages_refused: u64,
-    /// Messages ignored because they came from an earlier incarnation of a peer, or from a peer that no handshake has
-    /// admitted.
+    /// Messages ignored because they came from an earlier incarnation of a peer or from a peer that no handshake has
+    /// admitted, or because the fence of a mode switch keeps out that peer's writes.
     pub messages_gated: u64,
     /// Tombstones collected.
     pub tombstones_collected: u64,
     /// Keys purged after they had expired on all members.
     pub keys_expired: u64,
-    /// How often this node has resynced, or joined a full copy.
+    /// How many resyncs this node has begun, plus the full copies that it has joined outside a resync.
     pub rebuilds: u64,
     /// Peers quarantined, or found to be in a separate strong cluster.
     pub quarantined: u64,
     /// Writes applied from the replicated log.
     pub writes_log: u64,
-    /// Writes of an earlier epoch that were set aside as orphans; see `strong::orphans`.
+    /// Cells that a join has set aside as orphans; see `strong::orphans`.
     pub orphans: u64,
-    /// Pushed writes that were dropped because the version vector had too many gaps. A later round delivers them.
+    /// Pushed writes that were dropped because the version vector had too many gaps or origins. A later round delivers
+    /// them.
     pub writes_crowded_out: u64,
 }
 
@@ -344,7 +348,7 @@ impl Sender {
         for send in output.send.iter_mut().rev().filter(can_take_write) {
             match &mut send.envelope.message {
                 Message::Push { writes, relay: queued_relay } if *queued_relay == relay => {
-                    // If the write overwrites the message's last write, it takes that write's place and dot.
+                    // If the write overwrites the message's last write, it replaces that write and covers its dot.
                     if let Some(last) = writes.last_mut()
                         && write.cover(last)
                     {
@@ -423,7 +427,8 @@ mod tests {
     use crate::protocol::model::cell::{CellWrite, Content};
     use crate::protocol::model::stamp::{Lamport, Stamp};
 
-    /// An output may span two epochs: when the log ends one, the held client writes are pushed at once.
+    /// An output may span two epochs: when the log ends a strong epoch, the held writes of clients run and are pushed
+    /// at once.
     #[test]
     fn a_message_has_writes_of_one_epoch() {
         let (shard, origin, to) = (ShardId(0), Origin(1), Arc::from([NodeId(2)]));

@@ -83,7 +83,7 @@ pub struct Captured {
     pub vector: VersionVector,
     /// The sender's Lamport counter. No sequence number in the vector exceeds it.
     pub lamport: Lamport,
-    /// The sender's tombstone horizon. Sent only to a receiver that is resyncing.
+    /// The sender's tombstone horizon. Sent only to a receiver that has requested a full copy.
     pub horizon: Option<VersionVector>,
 }
 

@@ -5,8 +5,8 @@
 //! a message instead of adding dots to a version vector that were never received. Structs are encoded as arrays,
 //! without field names.
 //!
-//! Decoding allocates at most a small multiple of the input's size, whatever lengths the input declares. It also limits
-//! nesting to the depth of a valid message.
+//! The memory that decoding allocates depends on the input's real size, and not on the lengths that the input declares.
+//! Nesting is limited too.
 
 use twox_hash::XxHash3_64;
 

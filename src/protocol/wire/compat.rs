@@ -34,7 +34,8 @@ pub enum Relayed {
     },
     /// The request was rejected, or its outcome is unknown.
     Refused(Refusal),
-    /// The request is returned unexecuted, because the member that received it does not vote.
+    /// The request is returned unexecuted. For example, its receiver does not vote or has no disk space for it, or the
+    /// request's term or the epoch of its ticket has ended.
     Returned(Call),
 }
 

@@ -1,4 +1,4 @@
-//! Terms and cutoffs, by which the log voids writes that nobody waits for any more. Wire level 28.
+//! Terms and cutoffs, by which the log voids writes that nobody waits for any more. They exist from wire level 28.
 //!
 //! The consensus library cannot withdraw an entry, so it may decide the entry minutes after its client was told
 //! `UNKNOWN`. The write would then take effect after the client has read the key and found it unchanged.

@@ -3,8 +3,9 @@
 //! The protocol does not log. The server prints these events, the simulator stores them, and checkers and the lab read
 //! them. Per-write events are emitted only if the configuration enables them.
 //!
-//! The variants keep their released names. In them, *filling* is receiving a delta, *rebuilding* is a resync, and a
-//! *claim* is a node's expiry watermark. "Only with `trace`" refers to `Config::trace`.
+//! The variants keep their released names. `Filling`, `Filled` and `GivenUp` are about deltas. `Rebuilding`,
+//! `Refilling` and `Rebuilt` are about fetching and joining a peer's full copy. A *claim* is a node's expiry watermark.
+//! "Only with `trace`" refers to `Config::trace`.
 
 use super::chunk::Progress;
 use super::member::State;
@@ -56,7 +57,8 @@ pub enum Event {
         /// How many of its writes were new to this node.
         writes: usize,
     },
-    /// Another chunk of a multi-chunk delta has arrived.
+    /// Another chunk of a multi-chunk delta has arrived. If several such deltas are arriving, this is the progress of
+    /// the largest.
     Filling(Progress),
     /// A delta was abandoned before its last chunk. A later round transfers the rest.
     GivenUp {
@@ -106,12 +108,13 @@ pub enum Event {
         /// The new origin.
         origin: Origin,
     },
-    /// A resync has started: this node fetches a peer's full copy, to join it with its own data.
+    /// This node has begun to fetch a peer's full copy, to join it with its own data. That may be part of a resync or
+    /// not.
     Rebuilding {
-        /// The reason for the resync.
+        /// Why the node needs the copy.
         why: Distrust,
     },
-    /// A resync continues by fetching the full copy from another peer.
+    /// A resync has given up the peer from which it was fetching the full copy, and looks for another.
     Refilling,
     /// Never emitted; kept for compatibility. Earlier releases gave a node's writes new stamps after a resync.
     Rewritten {
@@ -137,7 +140,7 @@ pub enum Event {
     },
     /// This node has joined a peer's full copy with its own data.
     Rebuilt {
-        /// How many of this node's cells the peer had not seen.
+        /// How many cells of clients' keys this node has kept that the peer had not seen.
         kept: usize,
     },
     /// A repair has finished comparing all cells with a peer's.
@@ -149,7 +152,8 @@ pub enum Event {
     },
     /// An event of the replicated log or of a mode switch.
     Strong(Box<StrongEvent>),
-    /// A peer violated the protocol. Nothing in its message was applied.
+    /// A peer violated the protocol, and its further messages are refused. The offending writes or version vector were
+    /// not applied.
     Quarantined {
         /// The peer.
         peer: NodeId,
@@ -158,19 +162,20 @@ pub enum Event {
     },
 }
 
-/// Why a node distrusts its data and resyncs.
+/// Why a node distrusts its data, and fetches a peer's full copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Distrust {
-    /// Its peers have collected tombstones that this node never received.
+    /// This node lacks tombstones that its peers have collected, or cannot apply a fold that it has missed. Or it has
+    /// collected tombstones while it was alone, and now meets a cluster.
     #[error("this node is new, or was away for longer than the backlog lasts (--backlog-size)")]
     Behind,
     /// Its peers hold writes of this node's origin that it lacks. The data directory was rolled back or duplicated.
     #[error("its peers hold writes by this node that it has lost")]
     Amnesia,
-    /// A mode switch left this node out, or completed without some of its writes.
+    /// This node missed a switch to strong mode, and has data that cannot merge as late writes (`strong::late`).
     #[error("the cluster continued without some of this node's writes")]
     LeftOut,
-    /// Most voters hold different cells under the same dots.
+    /// Voters hold different cells than this node does, under the same dots.
     #[error("its data differs from that of the voters: memory may be damaged")]
     Differs,
     /// An operator requested the resync.
@@ -189,7 +194,8 @@ pub enum ProtocolViolation {
         /// Our counter.
         ours: Lamport,
     },
-    /// The peer sent, or claims to hold, a dot of our origin that we never issued.
+    /// The peer sent, or claims to hold, a dot of our origin that we never issued. A node with a roster concludes that
+    /// it has lost its own writes, and resyncs (`Distrust::Amnesia`) instead of quarantining the peer.
     #[error("it holds our sequence number {}, but we issued only {made}", dot.seq)]
     Impostor {
         /// The offending dot.
@@ -206,8 +212,8 @@ pub enum ProtocolViolation {
         /// The offending dot.
         dot: Dot,
     },
-    /// The peer belongs to another group of voters, and both groups have been in use. Never emitted, and kept for
-    /// compatibility: such a peer stays linked, and exchanges only handshakes.
+    /// The peer belongs to another group of voters, and both groups have been in strong mode. Never emitted, and kept
+    /// for compatibility: such a peer stays linked, and exchanges only handshakes.
     #[error(
         "two clusters that have both been in strong mode cannot merge; give one of the two \
          another name, or empty data directories"

@@ -39,7 +39,8 @@ pub(crate) struct HardState {
     pub(crate) fenced_with: Vec<NodeId>,
     /// Whether this voter *follows* the log: it takes strong writes only from the log, and not from gossip.
     pub(crate) following: bool,
-    /// Whether this member must resync, because it missed a switch with writes that cannot merge as late writes.
+    /// Whether this member must resync, because it missed a switch to strong mode and some of its data cannot merge as
+    /// late writes. Being left out of a switch does not by itself set this.
     pub(crate) left_out: bool,
     /// Whether this member has seen its voter id in the voter set, and so is no longer a candidate.
     #[serde(rename = "seated")]
@@ -156,7 +157,8 @@ impl HardState {
         (self.fenced, self.fenced_with) = (epoch, members.to_vec());
     }
 
-    /// Records that this member must resync, because it missed a switch with writes that cannot merge as late writes.
+    /// Records that this member must resync (`left_out`). Also sets `has_late_writes`, if `set_has_late_writes` allows
+    /// it.
     pub(crate) fn require_resync(&mut self) {
         self.left_out = true;
         let has_late_writes = true;
@@ -222,8 +224,8 @@ impl HardState {
         self.following = false;
     }
 
-    /// Resets the count of applied slots after this voter has lost log records, so that any peer's ledger counts as
-    /// newer.
+    /// Resets the count of applied slots, so that any peer's ledger counts as newer. A voter that has lost log records
+    /// needs this, because it cannot tell whether it has applied all slots before its last one.
     pub(crate) fn forget_slots(&mut self) {
         self.ledger.slot = 0;
     }
@@ -257,7 +259,7 @@ impl HardState {
         true
     }
 
-    /// Raises the epoch of a member that has no group to at least `epoch`.
+    /// Raises the epoch to at least `epoch`. Only for a member that has no group, and thus no log to decide its epoch.
     pub(crate) fn begin_at(&mut self, epoch: Epoch) {
         self.ledger.epoch = self.ledger.epoch.max(epoch);
     }

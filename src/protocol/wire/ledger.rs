@@ -5,10 +5,13 @@
 //! is one log with its voters. "Level N" marks what exists from that wire level on.
 //!
 //! # Epochs
-//! Even epochs are eventual, and odd ones strong. The log of a strong epoch writes under its own origin. Its n-th cell
-//! has sequence number n, and a Lamport counter n above the highest of the previous epoch. The *base* is the set of
-//! writes that the strong epoch began with. A write from before the last strong epoch is *late* if that epoch's base
-//! lacks its dot. An aborted switch advances to the next eventual epoch: epochs never go back.
+//! Even epochs are eventual, and odd ones strong. An aborted switch advances to the next eventual epoch: epochs never
+//! go back.
+//!
+//! The log of a strong epoch writes under its own origin, and its n-th cell has sequence number n. The Lamport counter
+//! of a write is the counter at the epoch's start plus the sequence number of the write's last cell. The *base* is the
+//! set of writes that the strong epoch began with. A write from before the last strong epoch is *late* if that epoch's
+//! base lacks its dot.
 //!
 //! # Time
 //! All voters must expire keys at the same point in the log. So the log has a time of its own, which the entries carry
@@ -35,7 +38,7 @@ use crate::protocol::store::Fingerprint;
 use crate::protocol::wire::cutoff::{Author, Cutoffs, Term};
 use crate::protocol::wire::ticket::{Sessions, Ticket};
 
-/// The maximum number of voters. More would make writes slower, but no safer.
+/// The maximum number of voters. More would make writes slower, for little gain in safety.
 pub const VOTERS_MAX: usize = 9;
 
 /// The approximate encoding overhead of a call beyond its operation, and of an entry beyond its calls.
@@ -285,6 +288,7 @@ pub(crate) enum Entry<'a> {
         /// outdated.
         #[serde(default)]
         rewinds: u32,
+        /// The proposer's term, the cutoffs that the entry raises, and the start of its TTLs. Level 28.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         header: Option<Header>,
     },
@@ -360,10 +364,11 @@ impl Ledger {
         self.opened.as_ref().is_some_and(|opened| opened.extension.level.is_some())
     }
 
-    /// Whether this late cell can merge. A cell of a strong epoch cannot, because it is late only if its log was lost.
-    /// Nor can a cell that missed a strong epoch from before level 24.
+    /// Whether this late cell can merge. It cannot if
+    /// - `merges_late_writes` is false, or the cell missed a strong epoch that began below level 24;
+    /// - it was written in a strong epoch, because such a cell is late only if its log was lost; or
+    /// - the mode is strong, and the cell is too large for a log entry.
     pub(crate) fn can_merge(&self, stamp: Stamp, cell: &CellWrite) -> bool {
-        // In strong mode, a late cell travels in a log entry.
         let fits = self.mode() == Mode::Eventual || cell.bytes() <= LATE_CELL_BYTES_MAX;
         let missed_legacy_epoch = self.legacy_epoch().is_some_and(|legacy| stamp.epoch <= legacy);
         self.merges_late_writes() && fits && !stamp.epoch.is_strong() && !missed_legacy_epoch
@@ -449,8 +454,8 @@ pub(crate) struct Rewind {
     pub(crate) since: Lamport,
 }
 
-/// The maximum size of a log entry, and of a slot. It is eight times the largest batch of several requests, so only a
-/// single large request comes near it.
+/// The maximum size of a log entry, and of a slot. A batch of several requests is far smaller, so only a single large
+/// request comes near it.
 pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum size of a client's request or an orphan in one entry. The rest is reserved for identifiers and the time.

@@ -31,7 +31,8 @@ pub(crate) struct Generation {
     pub(crate) kind: Kind,
     /// The ids of the generations that recoveries have replaced by this one. Their members must stop serving.
     pub(crate) replaced: Vec<u64>,
-    /// Origins that wrote before the fork. They distinguish an old member of generation 0 from a new node.
+    /// Origins that wrote before the fork. A new node is in generation 0, and so is a member that has missed all forks.
+    /// They differ in that only the old member holds writes of these origins.
     pub(crate) origins: Vec<Origin>,
 }
 

@@ -80,7 +80,7 @@ pub struct Rank {
     pub(crate) members: u32,
     /// The lowest id among the active members. The side with the lower id ranks higher.
     pub(crate) first: Reverse<NodeId>,
-    /// The number of dots in the node's horizon.
+    /// The number of dots in the node's horizon, plus a large amount for each fold, because a fold shrinks the horizon.
     pub(crate) collected: u64,
     /// The hash of the horizon, as a last tie-breaker.
     pub(crate) horizon: DigestHash,
@@ -103,7 +103,8 @@ pub struct Handshake {
     pub digest: Digest,
     /// The sender's Lamport counter.
     pub lamport: Lamport,
-    /// Whether the sender is resyncing: it wants a full copy from the receiver, and sends it no data meanwhile.
+    /// Whether the sender wants a full copy from the receiver, to join it with its own data. It sends the receiver no
+    /// data meanwhile.
     pub filling: bool,
     /// The rank of the sender's side.
     pub rank: Rank,
@@ -125,8 +126,8 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// Whether the sender is willing to send its writes to the receiver.
-    // `filling` means that the sender is resyncing, and `knows` is its view of strong mode.
+    /// Whether the sender is willing to send its writes to the receiver. It is not while it waits for a full copy, or
+    /// has late writes.
     pub(crate) fn shares_writes(&self) -> bool {
         !self.filling && self.knows.as_ref().is_none_or(|group_info| !group_info.has_late_writes)
     }

@@ -1,7 +1,7 @@
 //! The messages that the replicas of a shard exchange.
 //!
-//! Any message may be lost, duplicated or delayed, and each variant documents the consequence. Incoming messages are
-//! untrusted: see `codec` for the checks that they must pass.
+//! Any message may be lost, duplicated or delayed. The variants say what happens after a loss. Incoming messages are
+//! untrusted: `codec` checks their encoding, and `state::validation` their writes and version vectors.
 
 use std::net::SocketAddr;
 
@@ -159,8 +159,9 @@ pub enum Message {
         /// The round.
         round: RoundId,
     },
-    /// Declines the rest of a delta, because another peer is sending the same data. The receiver replies with its own
-    /// `Decline`, which closes the stream. If it is lost, the exchange stalls and times out.
+    /// Declines the rest of a delta, because another long delta is arriving or there are too many exchanges. The
+    /// delta's sender replies with its own `Decline`, which closes the stream. If it is lost, the exchange stalls and
+    /// times out.
     Decline {
         /// The round.
         round: RoundId,
@@ -193,8 +194,8 @@ pub enum Message {
     Report {
         /// The sender's durable version vector, if the receiver does not know it yet.
         vector: Option<Digest>,
-        /// If set, requests a newer report from the receiver. The hash is that of the receiver's last vector that the
-        /// sender has.
+        /// If set, requests a report in return. The value is the hash of the vector that the sender last got from the
+        /// receiver, so that the receiver need not repeat that vector.
         wants: Option<DigestHash>,
     },
     /// A message about the replicated log or the mode; see `strong`.
@@ -213,7 +214,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// Estimates the encoded size in bytes, erring on the high side.
+    /// Estimates the encoded size in bytes.
     pub fn bytes(&self) -> usize {
         let writes_bytes = |writes: &[Write]| writes.iter().map(Write::bytes).sum::<usize>();
         let digest_bytes = |digest: &Option<Digest>| {

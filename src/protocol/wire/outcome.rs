@@ -55,8 +55,8 @@ pub(crate) enum Failure {
     /// For the router only: the ticket's epoch has ended, and no replica has applied the write.
     #[error("{}", Refusal::Busy)]
     TicketExpired,
-    /// For the router only: the write's term is below its node's cutoff, so the log never applies any copy of it.
-    /// Carries the node's current term.
+    /// The write's term is below its node's cutoff, so the log never applies any copy of it. Carries the node's current
+    /// term, for the router.
     #[error("{}", Refusal::Busy)]
     Void(super::cutoff::Term),
     /// Another failure, with its remedy.
@@ -113,10 +113,10 @@ pub(crate) enum Failure {
     FlushInterrupted,
     #[error("ERR scripts that may write are refused in strong mode, because {0}")]
     ScriptConflict(String),
-    /// The command's own error; only from [`Outcome::checked`].
+    /// The command's own error, as [`Outcome::checked`] returns it.
     #[error(transparent)]
     Command(#[from] Refused),
-    /// A command's error as text, or another node's failure.
+    /// An error that exists only as text: a command's error, another node's failure, or one that the server has worded.
     #[error("{0}")]
     Reported(String),
 }
@@ -144,7 +144,8 @@ pub enum Refusal {
          If most voters are lost for good, run `quorumor recover --dry-run`"
     )]
     Switching,
-    /// Too many requests are in flight. Nothing was changed.
+    /// Too many requests are in flight, or the log has skipped the request, for example because its term had ended.
+    /// Nothing was changed.
     #[error("BUSY too many requests are under way; nothing was changed, try again later")]
     Busy,
     /// The request exceeds the maximum size of a log entry. Nothing was changed.
@@ -180,8 +181,8 @@ impl Failure {
             if matches!(why, Refusal::NoQuorum | Refusal::NotBegun))
     }
 
-    /// If the failure is caused by the state of the cluster and not by the request, returns the error code and first
-    /// sentence of a text to which the caller appends its diagnosis. Returns `None` for other failures.
+    /// For a failure that the state of the cluster has caused, returns the start of a new error text: the error code
+    /// and one sentence. The caller appends its diagnosis. Returns `None` for other failures.
     pub(crate) fn outage(&self) -> Option<String> {
         let opening = |code: &str| format!("{code} nothing was changed.");
         match self {

@@ -1,12 +1,13 @@
 //! Journal records: the encoded state from which a shard recovers after a restart.
 //!
 //! A shard writes records into its output (`Output::append`). The caller makes them durable in order, in *pieces*: byte
-//! ranges that are each written atomically. `shard::recovery` rebuilds a shard from the records. Snapshots and backups
-//! consist of the same records, written by `Shard::export`.
+//! ranges that are each written atomically, and are unrelated to the pieces of a large value. `shard::recovery`
+//! rebuilds a shard from the records. Snapshots and backups consist of the same records, written by
+//! `Shard::export_head`, `Shard::export_cells` and the like.
 //!
 //! - A cell that wins its merge is recorded in full. A cell that loses on arrival is recorded as lost, without its
-//!   value. Otherwise the loser would become visible if the winner were collected before the loser's record is
-//!   replayed.
+//!   value. Suppose that a value loses to a tombstone, which is then collected and so is missing from a snapshot.
+//!   Replaying the value over that snapshot would make it visible.
 //! - A vector merged after a delta is recorded as the dots that were new.
 //! - Replay is idempotent. So a snapshot may be streamed while writes continue, and the journal since its start be
 //!   replayed over it.
@@ -47,9 +48,9 @@ const PIECE_BYTES_MIN: usize = 1 << 20;
 /// The maximum size of a piece, and so of one append to the journal: the largest cell plus the rest of its piece.
 pub const PIECE_BYTES_MAX: usize = 72 << 20;
 
-/// By how much a piece may exceed its longest record in `check_pieces`: what `PIECE_BYTES_MAX` leaves beside the
-/// largest value. A longer piece shows that some code never ends its pieces, and would exceed [`PIECE_BYTES_MAX`] given
-/// more data.
+/// By how many bytes `check_pieces` lets a piece exceed its longest record. This is the room that `PIECE_BYTES_MAX`
+/// leaves beside the largest value. If a piece is longer, some code adds records without ever ending the piece, and
+/// would exceed [`PIECE_BYTES_MAX`] given more data.
 const PIECE_BYTES_EXTRA: usize = PIECE_BYTES_MAX - VALUE_BYTES_MAX;
 
 /// The size at which a unit continues in a new piece. Even with the largest cell added, the piece stays far below its
@@ -94,16 +95,16 @@ const KIND_DISMISSED: u8 = 23;
 const KIND_PENDING: u8 = 24;
 const KIND_REAPPLIED: u8 = 25;
 
-/// The records that an output needs made durable. If replies wait for durability, that output's replies wait for these
-/// records.
+/// The journal records of one output, and how soon they must become durable.
 #[derive(Debug, Default, Clone)]
 pub struct Append {
     /// The encoded records, concatenated, and divided into [pieces](Self::pieces).
     pub records: Vec<u8>,
-    /// Whether a client's write is among the records, whose answer may have to wait for them.
+    /// Whether the records include a write that this node has issued. Replies to clients may then have to wait until
+    /// the records are durable.
     pub awaited: bool,
-    /// Whether a quorum may be waiting for these records. If so, they must be synced at once, regardless of the sync
-    /// interval.
+    /// Whether the records must be synced at once, regardless of the sync interval, for example because a quorum may be
+    /// waiting for them.
     pub urgent: bool,
     /// A sync token. The caller passes it back in `Input::Durable` once these records and all earlier ones are durable.
     pub tell: Option<u64>,
@@ -161,7 +162,7 @@ pub(crate) enum Record {
     Counter(Lamport),
     /// A cell that won its merge.
     Cell(RecordedCell),
-    /// A cell that lost its merge, without its value.
+    /// A cell that lost its merge, without its value, or a filler (see `role`).
     Lost(RecordedCell),
     /// A repair replaced a corrupt cell with this one, perhaps under the same stamp.
     Repaired(RecordedCell),
@@ -174,7 +175,7 @@ pub(crate) enum Record {
     /// A resync has begun to replace the cells, vector and horizon, which start over from empty. Until `Resynced`
     /// follows, the earlier data remains valid too, and a restart must repeat the resync.
     Emptied,
-    /// A resync has completed. The data before `Emptied` is obsolete, and the node is no longer damaged.
+    /// A join with a full copy has completed. Any data before `Emptied` is obsolete, and the node is no longer damaged.
     Resynced,
     /// Some records were lost, so the version vector may include cells that the node lacks.
     Damaged,
@@ -240,7 +241,7 @@ struct RunCell {
     field: Field,
     content: Content,
     seen: Seen,
-    /// The versions that the replica has merged, beyond those in `seen`.
+    /// See `KeptCell::known`.
     known: Seen,
 }
 
@@ -448,7 +449,7 @@ impl Append {
         self.add(KIND_PURGED, &keys);
     }
 
-    /// Records that a resync has completed.
+    /// Records that a join with a full copy has completed.
     pub(crate) fn resynced(&mut self) {
         self.add(KIND_RESYNCED, &());
     }
@@ -484,7 +485,8 @@ impl Append {
             return;
         }
         if !self.unit_spans_pieces {
-            // Only now is it known that the unit needs a start marker. Inserting it moves the unit's records, once.
+            // Only now is it known that the unit needs a `UnitBegins` record. Inserting it moves the unit's records,
+            // once.
             self.records.splice(self.unit_start..self.unit_start, header(KIND_UNIT_BEGINS));
             self.unit_spans_pieces = true;
         }

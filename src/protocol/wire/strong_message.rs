@@ -1,8 +1,8 @@
 //! The messages and events of the replicated log and of mode switches.
 //!
-//! A *group* is one log with its voters. A *record* is a piece of a voter's consensus state in its journal. Each voter
-//! numbers its records, and peers remember the highest number that they have seen, so that a voter can find out that it
-//! has lost some.
+//! A *group* is one log with its voters. A voter journals its consensus state as numbered *records*. Its peers remember
+//! the highest number that they have seen from it. If that exceeds the voter's own after a restart, the voter knows
+//! that it has lost records.
 //!
 //! Variants are encoded by name, so they keep their released names. In those, to *found* is to bootstrap a group, a
 //! *charter* is its initial configuration, and a *seat* is a place in the voter set. To *succeed* is to replace a group
@@ -46,7 +46,8 @@ const SMALL_MESSAGE_BYTES: usize = 500;
 /// A message between members about the log or the mode.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum StrongMessage {
-    /// A message of the consensus library, from one voter to another. Resent if lost.
+    /// A message from one voter to another. Usually it belongs to the consensus library, which resends it if lost. It
+    /// may also be one of this crate's side messages, such as a clock probe, or a bundle of several messages.
     Core {
         /// The receiving voter.
         to: Voter,
@@ -153,14 +154,15 @@ pub enum StrongMessage {
         /// The fingerprint of clients' cells.
         fingerprint: Fingerprint,
     },
-    /// Requests a state transfer, for a voter that cannot catch up from the log. Resent if lost.
+    /// Short for "catch up": requests a state transfer, for a voter that cannot catch up from the log. Resent if lost.
     Catch {
         /// The sender's version vector.
         held: Digest,
     },
     /// Answers `Catch` with a state transfer.
     Install(Box<Install>),
-    /// Forwards clients' operations to a voter. If it is lost, their outcome is unknown.
+    /// Forwards clients' operations to a voter. If it is lost, reads and writes with a ticket can be sent again. The
+    /// outcome of any other write is unknown.
     Forward {
         /// The calls, each with a number that the sender has not used before.
         calls: Vec<(u64, Call)>,
@@ -193,12 +195,12 @@ pub enum StrongMessage {
         /// The new voter id.
         voter: Voter,
     },
-    /// A non-voter offers orphans to the log. Resent if lost.
+    /// Sent only by earlier releases, in which a non-voter offers orphans to the log. This release ignores it.
     Offer {
         /// The orphans.
         orphans: Vec<Orphan>,
     },
-    /// Answers `Offer` once the log has decided. If it is lost, the repeated offer is answered again.
+    /// Sent only by earlier releases, in answer to `Offer`. This release ignores it.
     Decided {
         /// Each orphan's dot, and whether the log applied it.
         orphans: Vec<(Dot, bool)>,
@@ -294,7 +296,7 @@ pub enum StrongEvent {
         /// The epoch that began instead.
         epoch: Epoch,
     },
-    /// This voter lacks entries that the others have truncated.
+    /// This voter has stopped following the log, for example because it lacks entries that the others have truncated.
     Lagging,
     /// This voter has caught up by a state transfer.
     CaughtUp {
@@ -303,7 +305,8 @@ pub enum StrongEvent {
     },
     /// This voter has lost records that others have seen, and never uses its voter id again.
     Forgot,
-    /// This member was removed from the voter set, or its group has ended.
+    /// This member has given up its voter id, for example because it was removed from the voter set or its group has
+    /// ended.
     Unseated,
     /// This member was the only voter, has lost its vote, and cannot yet propose a successor group.
     Bereft {
@@ -320,7 +323,8 @@ pub enum StrongEvent {
         /// The nodes that vote from now on.
         nodes: Vec<NodeId>,
     },
-    /// A peer belongs to another group. Both groups have been in use, so they cannot merge.
+    /// A peer belongs to another group, and the two cannot merge: that would discard a strong epoch of one of them, or
+    /// take its epoch back.
     Strangers {
         /// A member of the other group.
         peer: NodeId,
@@ -329,7 +333,7 @@ pub enum StrongEvent {
         /// The voters of the peer's group.
         theirs: Vec<NodeId>,
     },
-    /// Writes of earlier epochs that no other member had were set aside. They are kept, but hidden.
+    /// A join has set aside writes that could not merge by their stamps. They are kept, but hidden.
     Orphaned {
         /// The number of cells.
         count: usize,
@@ -368,7 +372,8 @@ pub struct Knows {
     pub(crate) wall: WallTime,
     /// The primary, as far as the sender knows.
     pub(crate) primary: Option<Voter>,
-    /// The voters of the next and later slots. Empty while earlier slots may still need a former voter.
+    /// The voters of the next and later slots. Empty while earlier slots may still need a former voter, and if the
+    /// sender does not follow the log.
     pub(crate) settled_voters: BTreeSet<Voter>,
     /// The sender's generation.
     pub(crate) lineage: Lineage,
