@@ -492,7 +492,7 @@ mod tests {
         /// Adds records with keys of up to 58 KB and values of up to 1 MiB. A memory limit of 64 MiB leaves 1 MiB for
         /// all of them.
         #[test]
-        fn every_record_is_kept_or_counted_within_the_share(
+        fn records_stay_within_their_byte_limit_and_dropped_ones_are_counted(
             added in prop::collection::vec((0..30usize, 0..21u32), 1..120),
         ) {
             let mut records = ConflictRecords::default();

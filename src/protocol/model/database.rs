@@ -125,7 +125,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_name_keeps_its_database(name in prop::collection::vec(any::<u8>(), 0..20), number in 0..16i64) {
+        fn a_stored_key_splits_back_into_its_database_and_name(name in prop::collection::vec(any::<u8>(), 0..20), number in 0..16i64) {
             let database = Database::try_from(number).unwrap();
             let stored = database.stored(&name);
             prop_assert_eq!(Database::split(&stored), (database, &name[..]));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stores_own_keys_are_in_no_other_database() {
+    fn internal_keys_are_reserved_and_belong_to_database_0() {
         for key in [&b"\0quorumor"[..], b"\0quorumor/passed", b"\0quorumor\0x", b"\0quorumor\x11x"]
         {
             assert!(is_reserved(key) && Database::of(key) == Database::DEFAULT);

@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_dot_keeps_its_origin_in_the_vector_until_the_next_fold() {
+    fn a_dot_that_the_fold_lacks_keeps_its_origin_until_the_next_fold() {
         let first = Fold::decode(&record(1, None).into()).unwrap();
         let (mut held, late) = (vector(1_002..1_004), Dot { origin: Origin(1_001), seq: 4 });
         held.insert(late);

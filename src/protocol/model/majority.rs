@@ -95,7 +95,7 @@ mod tests {
     /// Four of seven members are resting. Two of the other three are a majority of the running members, but too few to
     /// switch. In a cluster of three, two are enough.
     #[test]
-    fn a_switch_by_flag_needs_a_full_majority_or_three_running_members() {
+    fn a_switch_by_flag_needs_a_majority_of_all_or_three_running_members() {
         assert_eq!(tally(7, 0b111_1000, 0b011).missing(), 2);
         assert!(!tally(7, 0b111_1000, 0b011).can_switch_mode());
         assert!(tally(7, 0b111_1000, 0b111).can_switch_mode());

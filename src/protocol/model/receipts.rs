@@ -20,7 +20,7 @@ const RESOLUTION_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Receipts {
     /// The dots of each shard that have been recorded.
-    known: BTreeMap<ShardId, VersionVector>,
+    recorded_dots: BTreeMap<ShardId, VersionVector>,
     entries: Vec<Entry>,
     entries_max: usize,
     /// The most by which a recorded time may be late, once entries have been merged to save space.
@@ -41,13 +41,13 @@ impl Receipts {
     /// Creates an empty list with room for `entries_max` entries. If even the coarsest resolution leaves no room,
     /// further dots get no time.
     pub(crate) fn new(entries_max: usize) -> Self {
-        let (known, entries) = Default::default();
-        Self { known, entries, entries_max, resolution: RESOLUTION_MIN }
+        let (recorded_dots, entries) = Default::default();
+        Self { recorded_dots, entries, entries_max, resolution: RESOLUTION_MIN }
     }
 
     /// Records the dots that a shard's vector has gained since the last call.
     pub(crate) fn record(&mut self, shard: ShardId, vector: &VersionVector, at: Duration) {
-        for (origin, ranges) in vector.minus(self.known.entry(shard).or_default()) {
+        for (origin, ranges) in vector.minus(self.recorded_dots.entry(shard).or_default()) {
             for (first, last) in ranges {
                 self.push(Entry { shard, origin, first, last, at });
             }
@@ -57,7 +57,7 @@ impl Receipts {
     /// Records a single dot, unless it has arrived before.
     #[cfg(any(test, feature = "cli"))]
     pub(crate) fn add(&mut self, shard: ShardId, dot: Dot, at: Duration) {
-        if !self.known.entry(shard).or_default().contains(dot) {
+        if !self.recorded_dots.entry(shard).or_default().contains(dot) {
             self.push(Entry { shard, origin: dot.origin, first: dot.seq, last: dot.seq, at });
         }
     }
@@ -79,8 +79,8 @@ impl Receipts {
 
     /// Adds an entry. If the list is full, first merges entries at ever coarser resolutions until half of it is free.
     fn push(&mut self, entry: Entry) {
-        let known = self.known.entry(entry.shard).or_default();
-        known.insert_all(entry.origin, entry.first, entry.last);
+        let recorded_dots = self.recorded_dots.entry(entry.shard).or_default();
+        recorded_dots.insert_all(entry.origin, entry.first, entry.last);
         if self.entries.len() == self.entries_max {
             while self.resolution < RESOLUTION_MAX {
                 self.coalesce();
@@ -145,7 +145,7 @@ mod tests {
 
     /// 1,000 dots arrive 10 µs apart, and must fit into 64 entries. The resolution that this needs is at most 400 µs.
     #[test]
-    fn a_full_record_times_dots_late_by_at_most_its_resolution() {
+    fn merging_entries_makes_times_only_slightly_late() {
         let (mut receipts, arrival) = (Receipts::new(64), |seq| Duration::from_micros(10 * seq));
         (1..=1_000).for_each(|seq| receipts.add(SHARD, dot(seq), arrival(seq)));
         assert!(receipts.entries.len() <= 64);

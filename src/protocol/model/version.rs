@@ -412,23 +412,23 @@ impl VersionVector {
     }
 
     /// Splits the dots into vectors of at most `ranges_max` ranges, and calls `on_subset` with each.
-    pub(crate) fn for_each_piece(&self, ranges_max: usize, mut on_piece: impl FnMut(&Self)) {
-        let mut piece = Self::default();
+    pub(crate) fn for_each_subset(&self, ranges_max: usize, mut on_subset: impl FnMut(&Self)) {
+        let mut subset = Self::default();
         for (origin, held) in &self.origins {
             let mut rest = held.ranges();
             while !rest.is_empty() {
-                let room = (ranges_max - piece.ranges).min(rest.len());
+                let room = (ranges_max - subset.ranges).min(rest.len());
                 let (head, tail) = rest.split_at(room);
-                piece.ranges += head.len();
-                piece.origins.insert(*origin, Intervals { ranges: head.to_vec().into() });
+                subset.ranges += head.len();
+                subset.origins.insert(*origin, Intervals { ranges: head.to_vec().into() });
                 rest = tail;
-                if piece.ranges == ranges_max {
-                    on_piece(&std::mem::take(&mut piece));
+                if subset.ranges == ranges_max {
+                    on_subset(&std::mem::take(&mut subset));
                 }
             }
         }
-        if !piece.is_empty() {
-            on_piece(&piece);
+        if !subset.is_empty() {
+            on_subset(&subset);
         }
     }
 
@@ -649,7 +649,7 @@ mod tests {
             let mut merged = ours.clone();
             merged.merge(&theirs);
             let mut all = vec![ours.intersection(&theirs), ours.without(&theirs), merged];
-            ours.for_each_piece(2, |piece| all.push(piece.clone()));
+            ours.for_each_subset(2, |subset| all.push(subset.clone()));
             let bytes = rmp_serde::to_vec(&ours).unwrap();
             all.extend([rmp_serde::from_slice(&bytes).unwrap(), ours]);
             for held in all.iter().flat_map(|vector| vector.origins.values()) {
@@ -679,15 +679,15 @@ mod tests {
         }
 
         #[test]
-        fn pieces_merge_to_the_whole(dots in dots(), ranges_max in 1..5usize) {
+        fn subsets_merge_back_into_the_whole_vector(dots in dots(), ranges_max in 1..5usize) {
             let whole = vector(&dots);
             let mut merged = VersionVector::default();
             let mut count = 0;
-            whole.for_each_piece(ranges_max, |piece| {
-                assert!((1..=ranges_max).contains(&piece.ranges()));
-                let ranges = piece.iter().map(|(_, held)| held.ranges().len());
-                assert_eq!(piece.ranges(), ranges.sum::<usize>());
-                merged.merge(piece);
+            whole.for_each_subset(ranges_max, |subset| {
+                assert!((1..=ranges_max).contains(&subset.ranges()));
+                let ranges = subset.iter().map(|(_, held)| held.ranges().len());
+                assert_eq!(subset.ranges(), ranges.sum::<usize>());
+                merged.merge(subset);
                 count += 1;
             });
             prop_assert_eq!(&merged, &whole);
