@@ -430,7 +430,7 @@ mod tests {
     /// An output may span two epochs: when the log ends a strong epoch, the held writes of clients run and are pushed
     /// at once.
     #[test]
-    fn a_message_has_writes_of_one_epoch() {
+    fn writes_of_different_epochs_never_share_a_push() {
         let (shard, origin, to) = (ShardId(0), Origin(1), Arc::from([NodeId(2)]));
         let mut output = Output::default();
         for (seq, epoch) in [(1, 1), (2, 1), (3, 2)] {

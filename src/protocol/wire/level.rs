@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_rises_to_the_slowest_member_and_never_falls() {
+    fn the_level_rises_to_the_lowest_maximum_of_the_members_and_never_falls() {
         let mut level = ClusterLevel::new(Levels { min: 21, max: 23 });
         assert_eq!(level.next([23, 21].into_iter()), None);
         assert_eq!(level.next([22, 24].into_iter()), Some(22));

@@ -398,7 +398,7 @@ impl Append {
         if vector.ranges() <= RECORD_RANGES_MAX {
             return self.add(kind, vector);
         }
-        vector.for_each_piece(RECORD_RANGES_MAX, |part| self.add(kind, part));
+        vector.for_each_subset(RECORD_RANGES_MAX, |part| self.add(kind, part));
     }
 
     /// Records that a resync has begun to replace the data.

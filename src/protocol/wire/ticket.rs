@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_is_redeemed_once_and_the_journal_keeps_that() {
+    fn a_ticket_is_redeemed_at_most_once_and_replay_restores_the_sessions() {
         for seed in 0..200 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let (mut sessions, mut replayed, mut applied) =
