@@ -387,7 +387,7 @@ mod tests {
         // knows. The origins 5 to 8 are unrelated.
         let mut held = vector(5..9);
         assert!(!second.is_successor_of(&held) && second.is_successor_of(&vector(5..1_001)));
-        assert!(second.is_successor_of(&vector(0..1)), "it left before the dropped origins began");
+        assert!(second.is_successor_of(&vector(0..1)), "a remaining origin also relates the two");
         held.insert(first.parameters.marker);
         assert!(second.is_successor_of(&held) && !first.is_successor_of(&held));
         // The marker of an abandoned fold, whose floor lies between those of the two folds.
