@@ -1,4 +1,4 @@
-//! A handle on all members of a cluster, for the dashboard and for teaching programs.
+//! A handle on all members of a cluster, for the dashboard, for teaching programs and for queries to every member.
 //!
 //! A handle has one of two forms. Both send the same commands; only the delivery differs.
 //!
@@ -92,7 +92,8 @@ impl Cluster {
         self.0.is_local
     }
 
-    /// Returns the members that have not left: in start order if the cluster is local, otherwise by name.
+    /// Returns the members that have neither left nor been retired: in start order if the cluster is local, otherwise
+    /// by name.
     pub fn peers(&self) -> Vec<Peer> {
         let Some(observer) = self.observer() else {
             let peer = |node: &Node| Peer {
@@ -122,9 +123,10 @@ impl Cluster {
     /// If no member matches, or more than one.
     pub fn find(&self, wanted: &str) -> Result<Peer, PeerError> {
         let (mut found, prefix) = (self.peers(), wanted.to_ascii_lowercase());
-        // `peers` appends the start of the id to a name that several members have. The plain name matches those too.
+        // If several members have one name, `peers` appends 8 digits of the id to it, as in `bob-1a2b3c4d`. Accept
+        // that, and also the plain `bob`.
         let is_named = |peer: &Peer| {
-            // So does a name with only the first 4 of the 8 digits, as release 0.5.0 showed it.
+            // Accept `bob-1a2b` too, as release 0.5.0 showed it.
             let matches_4_digits = || {
                 peer.name.strip_prefix(wanted).is_some_and(|rest| rest.len() == 4)
                     && peer.name.ends_with(&crate::text::with_id("", peer.id))
@@ -254,8 +256,8 @@ impl Cluster {
             };
             return Timed { result, served: began..Instant::now() };
         };
-        // Fail at once if the link is cut. It stays up for a while after the cut, so a request would wait for its whole
-        // time limit.
+        // Fail at once if a fault has cut the link. The connection stays up for a while after the cut, so a request
+        // would be sent and then wait for its whole time limit.
         if observer.net().faults().iter().any(|(other, fault)| *other == peer && fault.cut) {
             return Timed::failed(PeerError::Unreachable);
         }

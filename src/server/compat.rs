@@ -92,14 +92,15 @@ impl Node {
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         let (key, now) = (key.as_ref(), wall());
         let replica = self.replicas().of_key(key)?;
-        // Avoid the shard's lock even for a large value: a listener's callback, which runs under that lock, may call
-        // this.
+        // Ignore the limit on the read's work, which would make a large value be read under the shard's lock. A
+        // listener's callback may call this, and already runs under that lock.
         replica.read(key, |reader, _| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))
     }
 
     /// Reads at one instant, so that no write is seen in part. `read` may be called more than once.
     ///
-    /// **The read is local and may be stale, even in strong mode.** See [`Node::get`].
+    /// **The read is local and may be stale, even in strong mode.** See [`Node::get`]. A partitioned node reads its
+    /// control shard, which has no user keys.
     #[inline]
     pub fn read<T>(&self, mut read: impl FnMut(&Reader) -> T) -> T {
         let home = self.home();
@@ -118,7 +119,7 @@ impl Node {
 
     /// Registers a callback for the shard's deferred replies, until the returned handle is dropped.
     ///
-    /// `on_reply` runs under the shard's lock and must not block. `waker` is woken once per batch of replies.
+    /// `on_reply` may run under the shard's lock and must not block. `waker` is woken once per batch of replies.
     pub fn answers(
         &self,
         on_reply: impl Fn(Token, Reply) + Send + Sync + 'static,
@@ -145,7 +146,7 @@ impl Node {
         fastrand::u64(..)
     }
 
-    /// Whether requests are answered locally: in eventual mode, unless a switch is in progress.
+    /// Whether requests are answered locally and at once: in eventual mode, unless they are held, as during a switch.
     pub fn is_direct(&self) -> bool {
         self.home().is_local()
     }
@@ -183,9 +184,9 @@ impl Node {
     }
 
     /// Asks every live peer once whether it holds `dot` and all earlier dots of its origin. Returns an entry for each
-    /// active member, with the answers received by `deadline`.
+    /// active member, with the answers received by `deadline`. Without a deadline it does not wait for answers.
     pub async fn holders(&self, dot: Dot, deadline: Option<Instant>) -> Vec<Holder> {
-        // Without a deadline, `time_left` would mean forever. Here it means not to wait.
+        // `time_left(None)` would mean forever.
         let within = time_left(deadline.or(Some(Instant::now())));
         let all_replicas = usize::MAX;
         self.home().survey(dot, all_replicas, within).await

@@ -22,7 +22,7 @@ use crate::protocol::time::Time;
 /// The default cluster name.
 pub(crate) const CLUSTER_DEFAULT: &str = "quorumor";
 
-/// A callback that receives each event of a node's shard, with the time on the node's clock.
+/// A callback that receives each event of a node's data shards, with the time on the node's clock.
 ///
 /// It runs while the shard is locked, so it must return quickly.
 pub type Observer = Arc<dyn Fn(Time, &Event) + Send + Sync>;
@@ -64,11 +64,13 @@ pub struct NodeConfig {
     pub storage: Option<StorageConfig>,
     /// The longest value that clients may write.
     pub value_bytes_max: usize,
-    /// The approximate memory limit for cells, above which clients' writes are refused.
+    /// The approximate memory limit for cells. Above it clients' writes are refused, unless an eviction policy makes
+    /// room.
     pub memory_bytes_max: Option<usize>,
     /// The network conditions to emulate on the links.
     pub emulation: Option<Emulation>,
-    /// The seed for all randomness in the protocol; `None`: drawn from the system.
+    /// Seeds the shards' random choices; `None`: drawn from the system. Origins and the consensus library always use
+    /// the system's random numbers.
     pub seed: Option<u64>,
     /// A callback for the shard's events.
     pub observer: Option<Observer>,

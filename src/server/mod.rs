@@ -31,6 +31,13 @@ pub(crate) mod requests;
 pub(crate) mod rpc;
 pub(crate) mod watch;
 
+// The `pub` names below are released, and cannot change. Those that say little without their paths:
+//
+// - `About` and `Made` are a backup's metadata and summary, and `check` verifies a backup.
+// - `Exact` is a byte string in JSON.
+// - `GaveWay` says why a node stopped as the duplicate of another.
+// - `Opinion` is one peer's hashes in an `Agreement`.
+// - `examine` checks a data directory, and `Entered` is another name for `ShardGuard`.
 pub use crate::net::LinkFault;
 pub use crate::protocol::cluster::layout::{Layout, LayoutError};
 pub use crate::protocol::model::conflict::Omitted;

@@ -75,14 +75,15 @@ impl Node {
     /// Starts a node: binds its address and begins to look for its peers.
     ///
     /// # Errors
-    /// When the address cannot be used, or other machines could reach it and there is no secret.
+    /// When the address or the data directory cannot be used, or other machines could reach the node and there is no
+    /// secret.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
         Self::start_at(config, Instant::now()).await
     }
 
-    /// Like [`Node::start`], with a clock that counts from `epoch`, so that the events of several
-    /// nodes of one process can be compared.
+    /// Like [`Node::start`], with a clock that counts from `clock_zero`, so that the events of several nodes of one
+    /// process can be compared.
     ///
     /// # Errors
     /// As [`Node::start`].
@@ -139,8 +140,8 @@ impl Node {
                     (Arc::new(Unpartitioned(Arc::clone(&replicas))), Arc::new(single), None)
                 }
                 Some(layout) => {
-                    // The mode that this node asks of the data shards. `NodeConfig` defaults to eventual mode, so only
-                    // strong mode counts there as a request.
+                    // The mode that this node asks of the data shards. Eventual mode in `NodeConfig` may be just the
+                    // default, so it counts as a request only if `options` has it.
                     let flag = options
                         .consistency
                         .or(Some(consistency).filter(|mode| *mode == Mode::Strong));

@@ -1,4 +1,4 @@
-//! Node-wide totals of what the absence of members leaves behind, for `/status` and the metrics.
+//! Sums the backlog and the orphans over a node's replicas, for `/status` and the metrics.
 //!
 //! Each replica keeps its own backlog for retired members, and its own orphans. But `--backlog-size` limits the whole
 //! node, and the roster has one orphan count per member. So a periodic task also passes the totals back to the
@@ -50,8 +50,8 @@ pub(crate) struct MemberOrphans {
 pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
     let mut status = BacklogStatus::default();
     let mut retired = BTreeMap::<NodeId, Absent>::new();
-    // The home replica's roster covers the whole cluster. It comes last, so that it can take a member off the list that
-    // only a data shard has retired.
+    // The home replica's roster covers the whole cluster, so it has the last word: a member that only a data shard has
+    // retired is taken off the list again. This relies on `all` returning the home replica last.
     for replica in replicas.all() {
         let guard = replica.lock();
         let shard = guard.shard();

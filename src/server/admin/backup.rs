@@ -5,8 +5,9 @@
 //! *piece* of the stream. The backup contains every write from before its start, or a newer version of the cell, and
 //! some of the writes made meanwhile.
 //!
-//! There are two ways back. [`Restore`] writes into a running node, by the rules of [`crate::protocol::restore`].
-//! [`make_directory`] creates a data directory that keeps the stamps and dots, under a new node identity.
+//! A backup can be restored in two ways. [`Restore`] writes into a running node, by the rules of
+//! [`crate::protocol::restore`]. [`make_directory`] creates a data directory that keeps the stamps and dots, under a
+//! new node identity.
 //!
 //! In a partitioned cluster `collect` reads all shards, `distribute` writes them, and `transfer` serves their requests
 //! at each replica. Such a backup has only user keys and no version vector, so it cannot become a data directory.
@@ -301,7 +302,7 @@ fn reachable(admin: &Admin, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> 
 }
 
 impl Backup {
-    /// Begins a backup of all shards; with `is_local`, of this node's replicas only.
+    /// Begins a backup of all shards, or with `only_own_replicas` of those that this node has.
     pub(crate) fn begin(
         admin: &Arc<Admin>,
         is_local: bool,
@@ -360,8 +361,8 @@ impl Backup {
     /// Like [`Self::next_bytes`], without blocking and with the reason for an early end.
     pub(crate) async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, BackupAborted> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
-        // `Head` follows `Beginning`, and every other step sets its successor below. A collector tracks its own
-        // position, so with a collector only `Beginning` matters.
+        // `Head` is the successor of `Beginning`. After any other step, `self.next` is overwritten at the end of this
+        // function. A collector tracks its own position, so with a collector only `Beginning` matters.
         let slice = match (std::mem::replace(&mut self.next, Next::Head), &mut self.collector) {
             (Next::Beginning(bytes), _) => {
                 self.writer = Some(writer);
@@ -381,7 +382,8 @@ impl Backup {
         Ok(Some(bytes))
     }
 
-    /// Copies the version vector. Notes the number of resyncs (`rebuilds`), for which that vector is valid.
+    /// Copies the version vector. Also notes how often the node has resynced, so that `cells_slice` can detect a later
+    /// resync, which would invalidate that vector.
     fn head_slice(&mut self) -> Slice {
         let (guard, mut append) = (self.admin.replicas.home.lock(), Append::default());
         guard.shard().export_head(&mut append);

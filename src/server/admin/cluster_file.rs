@@ -1,8 +1,11 @@
 //! `cluster.blob`: the cluster that a data directory belongs to, and its members' last addresses.
 //!
 //! The network layer must accept or refuse links without taking a shard's lock, so it needs its own copy of the roster.
-//! A periodic task updates that copy, and rewrites the file when something has changed. The file is advisory: without
-//! it, the directory is taken to belong to the current secret and cluster name, and no addresses are known.
+//! A periodic task updates that copy, and rewrites the file when something has changed.
+//!
+//! A *cluster ID* is a hash of the secret and the cluster name. The file has the *original* one, under which the
+//! directory's data was first stored. The file is advisory: without it, the directory is taken to belong to the current
+//! secret and name, and no addresses are known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -31,7 +34,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ClusterRecord {
-    /// The cluster's original ID (`home`), the other members, and whether the directory has data.
+    /// The original cluster ID, the other members, and whether the directory has data.
     pub(crate) membership: Membership,
     /// The last addresses of the active members. They are text because serde drops IPv6 scope ids.
     addresses: BTreeMap<NodeId, Vec<String>>,
@@ -45,8 +48,8 @@ impl ClusterRecord {
         crate::msgpack::decode_named(&storage::read_blob(directory, BLOB).ok()??).ok()
     }
 
-    /// Whether the directory was ever used with a secret. Before 0.4.0, only the original cluster ID shows that: it is
-    /// *public* if the cluster began without a secret.
+    /// Whether the directory was ever used with a secret. Releases before 0.4.0 did not store that, so this also checks
+    /// whether the original cluster ID was made from a secret.
     pub(crate) fn had_secret(&self) -> bool {
         self.had_secret || self.membership.home.is_some_and(|home| !home.is_public)
     }

@@ -1,7 +1,8 @@
 //! Maintains a node's conflict records: resolves their writers' names, and logs, saves and serves them.
 //!
-//! A record describes two concurrent writes to one key, with the value that lost. If the value was only deleted or
-//! hidden, it may yet return, so the record is first *pending* and is checked again after a second.
+//! A record describes two concurrent writes to one key, with the value that lost. A value that lost to a delete, or
+//! that a value of another type hides, may soon be visible again. Its record is therefore first *pending*, and is
+//! checked again after a second.
 //!
 //! All of that runs once a second or on request, off the write path. `conflicts.blob` is advisory: a node that cannot
 //! read it starts without records.
@@ -64,7 +65,7 @@ pub(crate) struct ConflictFile {
 }
 
 impl ConflictFile {
-    /// Loads the records of earlier runs. Blocks.
+    /// Loads the records that were saved before this start. Blocks.
     pub(crate) fn open(replicas: Arc<Replicas>, directory: Option<Directory>) -> Self {
         let host = &replicas.home.host;
         match directory.as_ref().map(read_file) {
@@ -166,14 +167,14 @@ fn fill_in_writer_names(replicas: &Replicas) {
     let key_by_origin = BTreeMap::from_iter(
         conflicts.lock().records.unnamed().map(|(key, stamp, _)| (stamp.origin, key.clone())),
     );
-    // The records are unlocked meanwhile, because a shard's lock must be taken before theirs.
+    // The records' lock is not held during the lookups, because a shard's lock must be taken before it.
     let look_up = |(origin, key): (_, Key)| {
         let name = Version::name(replicas.of_key(&key)?.lock().shard(), origin)?;
         Some((origin, name))
     };
     let names = BTreeMap::from_iter(key_by_origin.into_iter().filter_map(look_up));
     let conflicts = &mut *conflicts.lock();
-    // These names were looked up when the conflicts occurred, in case the replica is deleted soon after.
+    // As a fallback, use the names that were cached when the conflicts occurred. The replica may be gone by now.
     let cached_names = conflicts.take_writers();
     for (_, stamp, writer) in conflicts.records.unnamed() {
         *writer =

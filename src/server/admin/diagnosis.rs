@@ -14,7 +14,7 @@ use crate::protocol::diagnosis::{Diagnoser, Diagnosis, Service};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::wall;
 
-/// How often the diagnosis is computed, and so the maximum age of a diagnosis in an error.
+/// How often the diagnosis is computed, and so about the maximum age of a diagnosis in an error.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The diagnosis in `/status`.
@@ -78,7 +78,7 @@ pub(crate) async fn log_changes(admin: Weak<Admin>) {
         let Some(admin) = admin.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let diagnosis = of(&admin);
         admin.replicas.alert_watches(&mut clock_reading, diagnosis.is_serving());
-        // `stable_situation` omits the details that change with every write, and would flood the log.
+        // Compare `stable_situation`. The full text has details that change with every write, and would flood the log.
         let current =
             Some((diagnosis.service, diagnosis.stable_situation.clone(), diagnosis.advice.clone()));
         if last_logged != current {

@@ -1,7 +1,9 @@
 //! Hands data and votes over to peers before a node stops, and logs any data that no peer has confirmed.
 //!
-//! That is called *draining*. A replica whose `durable` is `None` has no data directory, so a stop loses its data and
-//! its vote for good.
+//! This is `Node::drain`. It is not the *draining* mark in the placement table, which `partitioned::leave` sets to have
+//! a node's replicas moved.
+//!
+//! A replica whose `durable` is `None` has no data directory, so a stop loses its data and its vote for good.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,16 +34,15 @@ const CONFIRM_TIME: Duration = Duration::from_millis(250);
 /// The result of handing over a stopping replica's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Handover {
-    /// A peer holds all of the data.
+    /// Each of the replica's writes is held by some peer.
     Confirmed,
-    /// No peer has confirmed a full copy. The most complete one may lack this many writes.
+    /// The peers have not confirmed all writes. The most complete peer may lack this many.
     Unconfirmed(u64),
     /// There was no peer to take the data.
     Alone,
 }
 
-/// Drains the home replica. An in-memory replica also hands its vote over if the other voters would have no quorum
-/// without it.
+/// Drains the home replica. An in-memory replica also hands its vote over if it is one of fewer than three voters.
 pub(super) async fn drain_home(members: &Members, deadline: Instant) -> Handover {
     let home = &members.home;
     let handover = await_copy(home, deadline).await;
@@ -61,7 +62,7 @@ pub(super) async fn drain_home(members: &Members, deadline: Instant) -> Handover
     handover
 }
 
-/// Logs the data that only this node may hold, given the outcome for each of its data replicas.
+/// Logs the data that only this node may hold, given the handover of each of its data replicas.
 pub(super) fn log_unconfirmed(home: &Replica, outcomes: &[(Arc<Replica>, Handover)]) {
     let (mut unconfirmed_keys, mut unconfirmed_writes, mut orphans) = (0, 0, 0);
     for (replica, handover) in outcomes {
@@ -101,7 +102,7 @@ pub(super) fn leave_timeout(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).min(IDLE_TIME)
 }
 
-/// Announces a clean stop, after which the peers leave this node out of their majorities. Does so only once a peer has
+/// Announces a clean stop, after which the peers leave this node out of their majorities. Does so only once peers have
 /// confirmed all of this replica's writes.
 pub(super) async fn announce_stop(replica: &Replica) {
     // The first pass waits for a copy of the data, and the second for a copy of the announcement.
@@ -118,8 +119,8 @@ pub(super) async fn announce_stop(replica: &Replica) {
     }
 }
 
-/// Waits until a peer holds all of this replica's writes. Gives up at `deadline`, or when no data has moved for
-/// `IDLE_TIME`.
+/// Waits until each of this replica's writes is held by some peer. Gives up at `deadline`, or when no data has moved
+/// for `IDLE_TIME`.
 pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover {
     let (vector, has_open_link) = {
         let guard = replica.lock();
@@ -168,8 +169,8 @@ fn least_lag(replica: &Replica) -> Option<u64> {
     guard.shard().peers().map(|peer| guard.shard().lag_max(peer)).min()
 }
 
-/// Whether the other voters would have no quorum without this node, and a peer is there to take its vote. With fewer
-/// than three voters, a majority is all of them.
+/// Whether this node is one of fewer than three voters, and a peer is there to take its vote. A majority is then all of
+/// the voters, so there would be no quorum without this node. This does not consider voters that are down.
 pub(super) fn is_needed_for_quorum(replica: &Replica) -> bool {
     let guard = replica.lock();
     let shard = guard.shard();

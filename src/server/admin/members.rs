@@ -160,7 +160,7 @@ pub(crate) struct Members {
     pub(crate) home: Arc<Replica>,
 }
 
-/// Cancels a leave when dropped, unless it was disarmed by setting it to `None`.
+/// Cancels this node's leave when dropped, unless its field was set to `None`.
 struct CancelLeaveGuard<'a>(Option<&'a Replica>);
 
 impl Drop for CancelLeaveGuard<'_> {
@@ -330,7 +330,7 @@ impl Members {
 }
 
 /// Finds a member by name, or else by id prefix. Among members of the same name it prefers one that is down. That is
-/// the old identity of a machine that lost its directory, and so the one that an operator wants to retire.
+/// typically the old identity of a machine that lost its directory, which the operator wants to retire.
 fn find(mut found: Vec<MemberStatus>, wanted: &str) -> Result<MemberStatus, MemberError> {
     let is_named = |member: &MemberStatus| !wanted.is_empty() && member.name == wanted;
     let is_named_and_down =

@@ -55,7 +55,7 @@ pub(crate) struct Admin {
     pub(crate) outage: Mutex<Option<String>>,
 }
 
-/// The future of a procedure.
+/// The result of an asynchronous method of `Procedures`.
 type ProcedureFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The steps that differ between the layouts.
@@ -85,7 +85,7 @@ pub(crate) trait Procedures: Send + Sync {
     /// Takes this node out of the cluster for good, once the others have its data.
     fn leave(&self, timeout: Duration) -> ProcedureFuture<'_, Result<(), LeaveError>>;
 
-    /// Replicates the writes that only this node has, before it stops.
+    /// Before a stop: hands over the writes that only this node has, and any vote that must not be lost with it.
     fn drain(&self, deadline: Instant) -> ProcedureFuture<'_, ()>;
 
     /// Recovers from a lost quorum, by continuing as a new generation with the reachable members.

@@ -42,7 +42,8 @@ pub struct StrongStatus {
     pub posture: &'static str,
     /// Whether a switch is in progress.
     pub switching: bool,
-    /// The names and ids of the members that a switch waits for, if this node drives it.
+    /// The names and ids of the members that this node waits for in a switch, or while it sets up or replaces the
+    /// voters.
     pub waiting_for: Vec<String>,
     /// How many more members a new cluster needs to start in strong mode.
     pub missing_to_start: usize,
@@ -50,7 +51,7 @@ pub struct StrongStatus {
     pub waits: Option<String>,
     /// A warning about the voters.
     pub warning: Option<String>,
-    /// The id of the voter that orders the log, as far as this node knows.
+    /// The node id of the voter that orders the log, as far as this node knows.
     pub primary: Option<String>,
     /// All voters.
     pub voters: Vec<VoterStatus>,
@@ -251,7 +252,8 @@ pub(crate) fn absent_members(
             && member.node.parse().is_ok_and(|id| report.nodes.contains(&named(&member.name, id)))
     };
     let mut absent: Vec<_> = all.iter().filter(is_blocking).cloned().collect();
-    // Only a member that is down can be left out. If an unreachable one is up from here, no list would help.
+    // Only a member that this node sees as down can be left out. The report may also name one that is up from here, for
+    // example because another member cannot reach it. No list would help then.
     let are_all_down = absent.len() >= report.nodes.len();
     if report.outcome != "unreachable" || !are_all_down {
         return Vec::new();

@@ -51,8 +51,8 @@ pub struct OrphanStatus {
 }
 
 impl Exact {
-    /// Chooses the encoding. Text with control characters uses base64, because JSON would take six bytes for each of
-    /// them.
+    /// Chooses the encoding. Text with control characters other than tabs and line breaks uses base64, because JSON
+    /// takes up to six bytes for each of them.
     pub(crate) fn of(bytes: Vec<u8>) -> Self {
         let is_control = |byte: &u8| byte.is_ascii_control() && !b"\t\r\n".contains(byte);
         let encoded = |bytes: &[u8]| Self::Bytes { base64: BASE64.encode(bytes) };

@@ -40,7 +40,7 @@ const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const FIRST_SYNC_SECONDS_MAX: f64 = 2.0;
 
 /// Whether a missing quorum is all that keeps this node from being ready: it has linked with its peers, and has all the
-/// data that it can get. Another node may have to start first.
+/// data that it can get. It may then stay unready until another node starts.
 #[cfg(feature = "cli")]
 pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
     use crate::protocol::diagnosis::Service;
@@ -77,8 +77,10 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
     first_reason
 }
 
-/// Checks the start-up of a node without `--shards`. A node that only waits for more nodes to start is ready, or a
-/// rolling start would never get to those nodes.
+/// Checks the start-up of a node without `--shards`.
+///
+/// A node that only waits for more nodes to start counts as ready. A rolling start launches the next node only once
+/// this one is ready, so each would otherwise wait for the other.
 pub(super) fn check_unpartitioned_startup(admin: &Admin) -> Readiness {
     let home = &admin.replicas.home;
     let starting = || Some(home.lock().shard().unready(home.host.now())?.to_string());
@@ -94,7 +96,7 @@ impl Status {
     ///
     /// A node that expects peers is not ready until its first round, for at most two seconds.
     pub fn unready(&self) -> Option<String> {
-        // `fill` is the progress of a full sync, and `filling` says that a resync still waits for its full copy.
+        // `fill` is the progress of a large incoming delta, and `filling` says that the node is resyncing.
         if let Some(sync) = &self.fill {
             let SyncStatus { from, percent, .. } = sync;
             return Some(format!("syncing from {from}: {percent} % received"));

@@ -1,7 +1,7 @@
 //! `quorumor recover` at a running node: after a lost quorum, continues as a new generation with the surviving members.
 //!
-//! This file recovers one shard and builds the report. `partitioned::recover` uses it for each shard of a partitioned
-//! cluster.
+//! This file recovers one shard and builds the report. A partitioned cluster uses it for the control shard and for each
+//! data shard that needs recovery; see `partitioned::recover`.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,7 @@
 //! A node's status, as the HTTP listener, `INFO` and the command line show it.
 //!
-//! The field names are those of the JSON. In them, *fill* means a sync or resync: receiving a full copy from a peer.
+//! The field names are those of the JSON. In them, `filling` means resyncing, and `fill` is the progress of any
+//! incoming delta that has several chunks.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ use crate::server::host::wall;
 use crate::server::replica::advice::{display_name, name_in};
 use crate::server::replica::durable::Durable;
 
-/// The progress of a full sync.
+/// The progress of a full sync, or of another delta that has several chunks.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct SyncStatus {
     /// The sender's name and id prefix.
@@ -87,9 +88,9 @@ pub struct PeerStatus {
     pub state: PeerState,
     /// How long it has been in that state, in seconds.
     pub state_seconds: f64,
-    /// Whether it is resyncing, and so sends no data.
+    /// Whether it waits for a full copy: it is resyncing, or fetches this node's copy for a join.
     pub filling: bool,
-    /// How many of this node's writes it lacked in its last digest.
+    /// How many of the writes that this node holds it lacked in its last digest.
     pub behind_writes: Option<u64>,
     /// The age of that digest, in seconds.
     pub behind_seconds: Option<f64>,
@@ -173,7 +174,7 @@ pub struct Blocker {
     pub node: String,
     /// Its name.
     pub name: String,
-    /// `down`, or `behind` if it has not yet reported that it holds this node's writes.
+    /// `down`, or `behind` if it has not yet confirmed all of this node's writes, or has writes that this node lacks.
     pub reason: &'static str,
     /// For how long it has been away, in seconds.
     pub since_seconds: Option<f64>,
@@ -230,11 +231,11 @@ pub struct Status {
     pub uptime_seconds: f64,
     /// The storage status, or `None` for an in-memory node.
     pub storage: Option<StorageStatus>,
-    /// Why clients' writes are refused now.
+    /// Why clients' writes are refused now. If disk space is merely short, deletes still work.
     pub writes_refused: Option<String>,
     /// The estimated memory of cells and orphans.
     pub memory_bytes: usize,
-    /// The memory limit, above which clients' writes are refused.
+    /// The memory limit. Depending on the eviction policy, it is kept by evicting keys or by refusing clients' writes.
     pub memory_bytes_max: Option<usize>,
     /// Whether it is resyncing.
     pub filling: bool,
@@ -273,7 +274,7 @@ pub struct Status {
     pub refused: u64,
     /// The state of member discovery on the LAN.
     pub discovery: DiscoveryStatus,
-    /// The peers with which a link is up.
+    /// The peers with which a link is up, except those of another generation or a separate cluster.
     pub peers: Vec<PeerStatus>,
     /// The failure detector's state for each active member, linked or not.
     pub liveness: Vec<Liveness>,
@@ -450,7 +451,6 @@ fn add_data(sum: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
     for node in shard.peers() {
         let id = node.to_string();
         let Some(peer) = sum.peers.iter_mut().find(|peer| peer.node == id) else { continue };
-        // Whether the peer is resyncing.
         peer.filling |= shard.fills_itself(node);
         if let Some((writes, digest_at)) = shard.lag(node) {
             *peer.behind_writes.get_or_insert(0) += writes;

@@ -1,7 +1,7 @@
 //! Collects the members' conflict records into one list.
 //!
 //! Often only the node that made the losing write has a record, and sometimes several nodes do. Records are
-//! deduplicated by that write's dot.
+//! deduplicated by the key and that write's dot.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -167,9 +167,10 @@ impl Cluster {
     }
 }
 
-/// Ranks the members' records of the same losing write; the highest is kept. A record that knows that the value has
-/// expired wins, because the other members may not have known the TTL. Next comes one with the whole value, for which
-/// others may have had no room.
+/// Ranks the members' records of the same losing write; the highest is kept.
+///
+/// A record that says that the value has expired ranks first. A member that still shows the value may not know of its
+/// TTL. Next comes a record with the whole value, for which other members may have had no room.
 fn rank(Record { winner, loser, .. }: &Record) -> impl Ord + use<> {
     let is_expired = loser.omitted == Some(Omitted::Expired);
     (

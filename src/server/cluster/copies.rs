@@ -98,8 +98,8 @@ fn compare_all(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCo
     results.into_iter().zip(classes).map(copy).collect()
 }
 
-/// Marks as trailing the `later` copies that have changed since the `first` poll, and are at least as new as any was
-/// then.
+/// Marks a differing copy of the `later` poll as trailing if it has changed since the `first` poll, and is now at least
+/// as new as the newest copy was then.
 fn mark_trailing(first: &[KeyCopy], mut later: Vec<KeyCopy>) -> Vec<KeyCopy> {
     let newest = first.iter().filter_map(|it| highest_stamp(it.result.as_ref().ok()?)).max();
     for copy in later.iter_mut().filter(|it| it.likeness == Likeness::Differs) {
@@ -149,6 +149,8 @@ mod tests {
         Some(Inspection { kind, preview, truncated: true, winner, losers: Vec::new(), fingerprint })
     }
 
+    /// Each row has two replicas' copies, as type, highest stamp and fingerprint, and how each compares with the
+    /// newest.
     #[test]
     fn copies_are_compared_with_the_newest() {
         for (copies, expected) in [
@@ -157,6 +159,7 @@ mod tests {
             ([inspection("hash", 5, Some(1)), inspection("hash", 6, Some(1))], [Same, Same]),
             ([inspection("none", 0, Some(0)), inspection("none", 6, Some(0))], [Same, Same]),
             ([inspection("none", 0, Some(0)), inspection("string", 6, Some(1))], [Differs, Same]),
+            // Without both fingerprints, equal stamps and truncated previews are conclusive only for a string.
             ([inspection("hash", 5, None), inspection("hash", 5, Some(1))], [Same, Unsure]),
             ([inspection("hash", 5, None), inspection("hash", 6, None)], [Differs, Same]),
             ([inspection("string", 5, None), inspection("string", 5, None)], [Same, Same]),

@@ -18,7 +18,8 @@ use crate::task;
 /// The most timeline entries that one request returns, from all members together.
 const NOTES_MAX: usize = 18_000;
 
-/// How long a timeline request waits for a member, on top of two round trips. A member that hangs delays all others.
+/// How long a timeline request waits for a member, on top of two round trips. It is short, because the other members'
+/// timelines are returned only after this wait.
 const TIMELINE_WAIT: Duration = Duration::from_millis(500);
 
 impl Cluster {
@@ -51,9 +52,9 @@ impl Cluster {
 
     /// Returns each member's timeline entries after its cursor. Members that cannot answer are left out.
     ///
-    /// A timeline is timed by its member's clock. To align the clocks, each comes with the local instant that
-    /// corresponds to its `now`. That instant is exact for a node in this process, and otherwise the midpoint of the
-    /// call.
+    /// A timeline's times are on its member's clock. To align the clocks, each timeline comes with the instant on this
+    /// process's clock that corresponds to its `now`. That instant is exact for a node in this process, and otherwise
+    /// the midpoint of the call.
     pub(crate) async fn timelines(
         &self,
         shard: Option<ShardId>,

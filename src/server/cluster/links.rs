@@ -79,8 +79,8 @@ impl Cluster {
         if a == b {
             return Err(PeerError::Invalid("a link needs two different peers".to_owned()));
         }
-        // Unless `a` is the observer, prefer `b` as the enforcing end. Callers pass the peer to isolate as `a`, and
-        // that peer cannot be reached afterwards to undo the fault.
+        // Unless `a` is the observer, prefer `b` as the enforcing end. Callers pass the peer to isolate as `a`. If `a`
+        // enforced its own isolation, no request could reach it afterwards to undo that.
         let (enforcer, other_end) = if self.is_observer(a) { (a, b) } else { (b, a) };
         if let Err(error) = self.call(enforcer, Command::SetLink(other_end, fault)).await {
             if self.is_observer(enforcer) {

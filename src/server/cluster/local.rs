@@ -96,7 +96,7 @@ impl Cluster {
                 ..Default::default()
             };
             let node = Node::start_with(config, start).await?;
-            // Tell the earlier nodes' emulations which of the profile's node numbers the new address has.
+            // The profile refers to nodes by number. Tell the earlier nodes' emulations the number of the new address.
             for emulation in nodes.iter().filter_map(|it| it.config().emulation.as_ref()) {
                 emulation.place(node.address(), nodes.len());
             }

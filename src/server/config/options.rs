@@ -15,7 +15,8 @@ pub struct StartOptions {
     /// The mode that the operator asked for explicitly, as with `--consistency`. The cluster switches
     /// once a majority of its members have restarted with a changed value.
     pub consistency: Option<Mode>,
-    /// How many members a new strong cluster waits for; `None`: `NodeConfig::voters`.
+    /// How many members a new strong cluster waits for; `None`: `NodeConfig::voters`. A partitioned cluster ignores
+    /// this.
     pub initial_voters: Option<usize>,
     /// Turns off the sampling of how long writes take to converge, for experiments that measure the links themselves.
     pub(crate) skips_sampling: bool,

@@ -58,9 +58,9 @@ pub(crate) fn launch(
         entropy: entropy()?,
         site: Site { address, directory },
         started: Some(WallTime(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))),
-        // `flag` is the explicit `--consistency`. A partitioned node launches its control shard here, which ignores the
-        // flag because it stays strong. It waits for as many members as a data shard has replicas, so that it begins as
-        // soon as the data shards can.
+        // In a partitioned cluster, this launches the control shard. That shard is always strong, so it gets no
+        // `--consistency` flag. It waits for as many members as a data shard has replicas, so that it begins as soon as
+        // the data shards can.
         flag: options.consistency.filter(|_| layout.is_none()),
         initial_voters: layout.map(Layout::replicas).or(options.initial_voters),
         is_placed: false,
@@ -82,8 +82,8 @@ pub(crate) fn random() -> Result<u64, StartError> {
     getrandom::u64().map_err(StartError::Random)
 }
 
-/// Returns the configuration of node `id`'s only shard. In a partitioned cluster, `part` has the layout and the shard
-/// to configure.
+/// Returns the configuration of one shard at node `id`: of the only shard, or of the given shard of a partitioned
+/// cluster.
 pub(crate) fn shard_config(
     config: &NodeConfig,
     id: NodeId,

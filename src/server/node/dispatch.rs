@@ -1,7 +1,7 @@
 //! Opens the links, and dispatches their events and frames to the node's parts.
 //!
-//! A frame arrives on a *lane* of its link: as a datagram, or on a stream. Two streams have fixed ids, one for calls
-//! between servers and one for eviction's reports of recently read keys.
+//! A frame arrives on a *lane* of its link: as a datagram, or on a stream. Two reserved stream ids have their own
+//! handlers: one for calls between servers, and one for eviction's reports of recently read keys.
 
 use std::sync::Arc;
 
@@ -76,7 +76,7 @@ impl Parts {
         match event {
             // The network layer has already logged the refusal.
             NetEvent::Refused { .. } => {}
-            // An older node has this node's identity.
+            // Another node has this node's identity and has been running longer, so this one must stop.
             NetEvent::GivesWay { why } => host.stopping.stop_as_duplicate(why),
             NetEvent::Up { peer, name, round_trip, .. } => {
                 host.on_link_up(net, peer, round_trip);
@@ -133,8 +133,8 @@ impl Parts {
         host.send_packets(send);
         for message in arrived {
             let (from, bytes) = (message.from, message.bytes());
-            // Log messages are never offloaded to a background thread. Later ones would overtake them, and the voter
-            // would request the missing slot again.
+            // A log message is never offloaded to a background thread. Later ones would overtake it, so the voter would
+            // see a missing slot and request it again.
             if message.kind == Kind::Log || bytes <= offload::LARGE_BYTES {
                 self.receive(net, from, &message.restore());
             } else {

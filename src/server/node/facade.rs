@@ -83,8 +83,8 @@ impl Node {
 
     /// Returns the consistency mode.
     ///
-    /// A partitioned cluster counts as strong from the start of a switch to strong mode until all shards have left it
-    /// again.
+    /// An unpartitioned node also reports strong mode while it holds requests, as during a switch. A partitioned
+    /// cluster counts as strong from the start of a switch to strong mode until all shards have left it again.
     pub fn mode(&self) -> Mode {
         self.router().mode()
     }
@@ -124,7 +124,7 @@ impl Node {
     /// Returns why this node is not ready, or `None` if it serves correctly and the next node may be restarted.
     ///
     /// In strong mode this performs a linearizable read, because linked voters may have lost their votes. A node that
-    /// only waits for other members to start counts as ready, or a rolling start would never get to them.
+    /// only waits for other members to start counts as ready, so that a rolling start goes on to start them.
     ///
     /// A partitioned node's readiness depends on its own replicas. After a start it also waits until missing copies are
     /// restored.
@@ -147,7 +147,7 @@ impl Node {
         ready::halted(self.replicas()).await
     }
 
-    /// Returns why clients' writes are refused now, if they are.
+    /// Returns why clients' writes are refused now, if they are. If disk space is merely short, deletes still work.
     pub fn refuses_writes(&self) -> Option<String> {
         self.home().refuses_growth()
     }
@@ -194,16 +194,17 @@ impl Node {
     /// Retires the member with this name or id prefix.
     ///
     /// # Errors
-    /// If no member matches, more than one does, or the member is up or is this node.
+    /// If no member matches, more than one does, the member is up or is this node, or this node takes no writes now.
     pub fn retire(&self, wanted: &str) -> Result<MemberStatus, MemberError> {
         self.admin().members.retire(wanted)
     }
 
-    /// Leaves the cluster: stops accepting writes, and waits until a peer holds all of this node's writes.
-    /// [`Node::left`] then completes, and the node's owner should close it.
+    /// Leaves the cluster: stops accepting writes, and waits until peers hold all of this node's writes and no longer
+    /// need its vote. [`Node::left`] then completes, and the node's owner should close it.
     ///
     /// # Errors
-    /// If no peer is up, or none confirms the writes in time. The node then stays a member.
+    /// If no peer is up, the other voters would have no quorum, or the writes or the vote are not taken over in time.
+    /// The node then stays a member.
     ///
     /// A partitioned node first moves all its replicas away, so `within` must allow for copying them. It returns
     /// [`LeaveError::Alone`] if fewer nodes would remain than a shard has replicas.
@@ -226,7 +227,7 @@ impl Node {
     /// [`Node::close`], after clients have stopped writing.
     ///
     /// It waits while data is moving, and logs what no peer has confirmed. An in-memory node also hands its vote over
-    /// if the other voters would have no quorum without it. In a partitioned cluster it moves a shard's only copy to
+    /// if it is one of fewer than three voters. In a partitioned cluster, such a node moves a shard's only copy to
     /// another node, if there is one.
     ///
     /// A node that has handed everything over notifies the others, which then leave it out of their majorities.
@@ -234,7 +235,8 @@ impl Node {
         self.admin().procedures.drain(Instant::now() + within).await;
     }
 
-    /// Switches the whole cluster's mode. All members that are not left out must be reachable.
+    /// Switches the whole cluster's mode. For a switch to strong mode, all members that are not left out must be
+    /// reachable.
     ///
     /// # Errors
     /// If an entry of `options.without` matches no member, or several. Nothing was changed.
@@ -279,7 +281,8 @@ impl Node {
         Ok(self.begin_backup(is_local)?)
     }
 
-    /// Like [`Node::backup`]; with `is_local`, of this node's replicas, even if they are damaged or stale.
+    /// Like [`Node::backup`]. With `only_own_replicas`, it reads this node's replicas even if they are damaged or
+    /// stale.
     pub(crate) fn begin_backup(&self, is_local: bool) -> Result<Backup, BeginBackupError> {
         Backup::begin(self.admin(), is_local, Arc::clone(&self.0) as _)
     }

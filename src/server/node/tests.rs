@@ -121,8 +121,8 @@ fn polling_does_not_starve_the_timers() {
     }
 }
 
-/// The dashboard shows a delta as having no effect unless the receiver's next timeline entry is a new position. So the
-/// two entries must be adjacent, and have the same time.
+/// The dashboard shows a received delta as having no effect unless the receiver's next timeline entry is a
+/// `Note::Reached`. So that entry must directly follow the `Note::Received`, with the same time.
 #[test]
 fn a_receipt_is_recorded_together_with_its_effect() {
     let (first, second) = start_pair();
@@ -153,6 +153,7 @@ fn a_receipt_is_recorded_together_with_its_effect() {
     assert!(shows_effect, "{notes:#?}");
 }
 
+/// Two empty nodes agree. Once one has closed, the other has nobody to compare with, and reports no agreement.
 #[test]
 fn agreement_requires_a_live_peer() {
     let (first, second) = start_pair();
@@ -191,6 +192,8 @@ fn a_node_stops_being_empty_with_its_first_write() {
     async_std::task::block_on(futures_lite::future::zip(first.close(), second.close()));
 }
 
+/// In strong mode, one backup's disk stops syncing while the other two voters commit large writes. The bytes that wait
+/// for that disk must stay bounded, and the backup must get the last write once its disk resumes.
 #[test]
 fn a_voter_with_a_stalled_disk_bounds_its_queue_and_catches_up() {
     use crate::protocol::operation::{Argument, Expiry, Mode, Operation, Text, When};
@@ -246,6 +249,7 @@ fn a_voter_with_a_stalled_disk_bounds_its_queue_and_catches_up() {
     });
 }
 
+/// Both nodes are named `test`. That name is ambiguous, and each node is found by the name plus the start of its id.
 #[test]
 fn peers_with_the_same_name_are_distinguished() {
     let (first, second) = start_pair();

@@ -24,7 +24,8 @@ use crate::protocol::operation::Mode;
 pub(crate) trait Router: Send + Sync {
     fn replicas(&self) -> &Replicas;
 
-    /// Returns the consistency mode. A cluster that is switching counts as strong.
+    /// Returns the consistency mode. A cluster that is switching counts as strong, and so does an unpartitioned node
+    /// that holds requests for any other reason.
     fn mode(&self) -> Mode;
 
     /// Returns the mode that all data shards are in, or `None` while they differ.

@@ -168,8 +168,8 @@ impl Outbox for Partition {
                 self.unsent.lock().push(to, frame);
                 self.pass_requested.notify(1);
             }
-            // Other losses need no action. A request to confirm a copy during a move is repeated. If a reply is lost
-            // with its link, the sender of the batch notices that the link is down.
+            // Other lost messages need no action. A request to confirm a copy during a move is repeated. If a reply is
+            // lost with its link, the sender of the batch notices that the link is down.
             _ => {}
         }
     }

@@ -224,7 +224,7 @@ async fn reconcile_periodically(weak: Weak<Partition>) {
         let has_waiting_requests = partition.tick_routes();
         let interval = partition.agent.lock().interval(has_waiting_requests);
         drop(partition);
-        // Sleep for `interval`, or until a pass is requested, but at least for the minimum.
+        // Sleep for `interval` or until a pass is requested, but at least for `PASS_INTERVAL_MIN`.
         let earliest = Alarm::new(Instant::now() + PASS_INTERVAL_MIN);
         future::or(pass_requested, tick(interval)).await;
         earliest.await;

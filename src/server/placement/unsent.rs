@@ -9,8 +9,8 @@ use bytes::Bytes;
 use crate::net::Sent;
 use crate::protocol::id::NodeId;
 
-/// The buffer's limit: the most that a new client's first 16 reads can return. Further replies are dropped, and their
-/// requests time out.
+/// The buffer's limit. It fits about 16 values of the largest size, as a new client may have 16 replies in flight.
+/// Further replies are dropped, and their requests time out.
 const BYTES_MAX: usize = 1 << 30;
 
 /// The frames that wait, oldest first, each with its receiver.

@@ -34,7 +34,8 @@ const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 /// The time limit of most commands. It covers a round trip on the slowest emulated link, with a retransmission.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
 
-/// The time limit of an operation. It covers the several round trips of a strong write on such links.
+/// The time limit of an operation, and of a page of conflict records with whole values. It covers the several round
+/// trips of a strong write on such links.
 pub(crate) const EXECUTION_MAX: Duration = Duration::from_secs(60);
 
 /// The convergence time of a write that was refused or has not arrived: slower than all others.
@@ -129,10 +130,11 @@ pub enum PeerError {
     /// The member was stopped. Nothing was changed.
     #[error("the peer is stopped: start it first")]
     Stopped,
-    /// The request is invalid or not allowed. Nothing was changed.
+    /// The request is invalid or not allowed, and nothing was changed. Or the answer was too large to send, in which
+    /// case the operation has taken effect.
     #[error("{0}")]
     Invalid(String),
-    /// The member refused an operation. The text is the error that its Redis clients get.
+    /// The member refused the request. For an operation, the text is the error that its Redis clients get.
     #[error("{0}")]
     Refused(String),
 }
@@ -146,7 +148,7 @@ pub struct Holder {
     pub name: String,
     /// Whether it holds the write and all earlier ones of the same origin; `None` if it did not answer.
     pub holds: Option<bool>,
-    /// How long its answer took; `None` for the querying node.
+    /// How long its answer took; `None` for the querying node, and without an answer.
     pub after: Option<Duration>,
 }
 
@@ -356,7 +358,8 @@ impl Timed {
 }
 
 impl Snapshot {
-    /// Returns the summary of each replica that the member holds, with its shard if the cluster is partitioned.
+    /// Returns the summary of each data replica of a partitioned member, with its shard. The last entry is always the
+    /// snapshot's own `summary`, without a shard.
     pub(crate) fn summaries(
         &self,
     ) -> impl Iterator<Item = (Option<ShardId>, (DigestHash, Fingerprint))> {
@@ -395,6 +398,8 @@ mod tests {
         assert_eq!(fields(&Snapshot { replicas, ..Snapshot::default() }), 19);
     }
 
+    /// A survey of all replicas passes `usize::MAX`. `Narrow` decodes the command as a 32-bit node of an older release
+    /// does.
     #[test]
     fn a_survey_of_all_replicas_fits_32_bits() {
         #[derive(Deserialize)]

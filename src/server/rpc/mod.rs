@@ -1,6 +1,6 @@
 //! The messages between servers, outside the replication protocol. These are plain data.
 //!
-//! `host::calls` carries them, and the part that a request is about serves it.
+//! `host::calls` carries them. `node::dispatch` passes each request to the module that serves it.
 
 pub(crate) mod changes;
 pub(crate) mod member;
@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::id::ShardId;
 use crate::protocol::stamp::Dot;
 
-/// The longest frame of a call, or of a batch of calls that a node relays. It fits the largest operation of a
-/// `member::Command` with its envelope.
+/// The largest batch of requests that `POST /probe` accepts and relays to the members. It fits the largest operation of
+/// a `member::Command` with its envelope.
 pub(crate) const FRAME_BYTES_MAX: usize = 17 << 20;
 
 /// A request from one server to another.
@@ -82,7 +82,8 @@ pub(crate) struct Responses {
 /// If a message is lost with its link, the `Watch` is sent again on the next link.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Sampling {
-    /// Asks for [`Sampling::Held`] once the receiver holds `dot` and all earlier writes of its origin.
+    /// Asks for a response once the receiver holds `dot` and all earlier writes of its origin. This is unrelated to key
+    /// watches.
     Watch { id: u64, dot: Dot },
     /// The response. `waited` is the time between the arrival of the `Watch` and this response.
     Held { id: u64, waited: Duration },

@@ -1,6 +1,6 @@
 //! The commands with which `compare --attach` and `link test` measure a running cluster, and their results.
 //!
-//! `lab::attached` opens a *session* at every node. The session has its own *probe keys*, and a *lease* that the
+//! `lab::run::attached` opens a *session* at every node. The session has its own *probe keys*, and a *lease* that the
 //! commands renew. When the lease ends, each node deletes the keys and undoes any other change.
 //!
 //! A session runs *phases*, each a planned workload of reads and writes. In a phase each node issues its share of the
@@ -21,7 +21,7 @@ use crate::protocol::profile::topology::Topology;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Fingerprint;
 
-/// A session ends this long after its last command: twice the wait for a silent peer.
+/// A session's lease ends this long after its last renewal. That is twice the time limit of most commands.
 pub(crate) const LEASE: Duration = Duration::from_secs(10);
 
 /// The most operations in a phase, and also the most keys in a session. A node's `Records` then fit one frame.
@@ -62,7 +62,7 @@ pub(crate) enum Command {
     Open(SessionTerms),
     /// Only renews the lease.
     Renew,
-    /// Switches the cluster to the other mode than the original one in [`SessionTerms::restore`].
+    /// Switches the cluster out of its original mode, which is in [`SessionTerms::restore`].
     Switch,
     /// Leaves the mode as it is when the session ends.
     KeepMode,
@@ -76,26 +76,27 @@ pub(crate) enum Command {
     Collect,
     /// Ends the lease. Refused with [`Refusal::NoSession`] once everything is undone.
     Close,
-    /// Returns [`Outcome::Level`]; needs no session. A node below wire level 26 may not know this command, and the
-    /// following ones need that level.
+    /// Asks for the cluster's wire level; needs no session. A node below wire level 26 may not know this command, and
+    /// the following ones need that level.
     Level,
     /// Like [`Command::Open`], with the keys in a database that clients cannot see.
     OpenHidden(SessionTerms),
-    /// Returns [`Outcome::Writes`].
+    /// Asks for the writes that the node has issued in the phase, and those that it saw lose a conflict.
     Writes,
-    /// Returns [`Outcome::Received`] for these writes.
+    /// Asks when these writes arrived at the node.
     Received(Vec<ProbeWrite>),
-    /// Returns [`Outcome::Syncs`]; needs no session.
+    /// Asks for the statistics of the journal's syncs; needs no session.
     Syncs,
-    /// Returns [`Outcome::Waits`]. This and the following commands need wire level 28.
+    /// Asks for the latencies of the phase's reads. This and the following commands need wire level 28.
     Waits,
-    /// Returns [`Outcome::Levels`]. This and the following commands need no session.
+    /// Asks for the wire level of each of the node's links. This, `Ping`, `Fetch` and `Reserve` need no session.
     Levels,
     /// Sends `count` packets to each peer in turn, with a pause after each. Returns [`Outcome::Echoes`].
     Ping { peers: Vec<NodeId>, count: u16, pause: Duration },
     /// Downloads padding from a peer for the given time. Returns [`Outcome::Rate`].
     Fetch(NodeId, Duration),
-    /// Refused unless the lease still runs. Does not renew it.
+    /// Asks whether the session is still alive at this node: it is refused once the lease has ended. Does not renew the
+    /// lease.
     Check,
     /// Reserves the node against other link tests and comparisons for the given time, at most a [`LEASE`]. Zero
     /// releases the reservation, which then cannot be renewed.

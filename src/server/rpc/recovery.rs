@@ -17,7 +17,7 @@ const SURVEY_TIME: Duration = Duration::from_secs(2);
 /// How long a replica waits for the new table and its surviving peers.
 pub(crate) const SURVIVORS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the caller waits for the survivors' data to be merged.
+/// How long a recovering node waits for the survivors' data to be merged, and at the end for the shards to open.
 pub(crate) const MERGE_TIME: Duration = Duration::from_secs(20);
 
 /// A request to a survivor. If the request or its answer is lost, the caller times out.

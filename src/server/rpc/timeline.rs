@@ -33,7 +33,7 @@ pub(crate) enum Note {
         from: NodeId,
         identity: u32,
     },
-    /// The replica's position, its version vector or its progress in the log, has changed. Lists the log slots that may
-    /// have changed since the previous position.
+    /// The replica's position (its version vector, or its progress in the log) has changed. Lists the log slots that
+    /// may have changed since the previous position.
     Reached(Position, Vec<Slot>),
 }

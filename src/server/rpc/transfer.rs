@@ -28,8 +28,8 @@ const SLICE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - (128 << 10);
 /// A request to a replica. If the request or its answer is lost, the caller times out.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Requests the replica's version vector and state. With `reads_first`, a replica in strong mode first applies all
-    /// committed slots.
+    /// Requests the replica's version vector and state. With `reads_first`, a replica in strong mode first tries a
+    /// quorum read, which makes it apply all committed slots.
     Describe { reads_first: bool },
     /// Requests the cells from a cursor on. Fails if the store's id has changed since it was described.
     Slice(StoreId, Cursor),

@@ -49,11 +49,12 @@ pub(crate) enum Detail {
 /// One item of a watch.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Event {
-    /// A write or an expiry. `remains` says that the key still exists, after a delete that lost to a concurrent write.
+    /// A write or an expiry. `remains` says whether the key still has a stored value, as it does after a delete that
+    /// lost to a concurrent write.
     Change { change: KeyChange, remains: bool },
     /// A key with its type and whole value (see `listing::read_whole`), or with `None` if it does not exist.
     Value(ByteBuf, Option<(Kind, Answer)>),
-    /// The feed has dropped some earlier changes without reporting them.
+    /// Some earlier changes were not reported: the feed has dropped them, or began later than the watch.
     Lost,
     /// The watch may be incomplete, for this reason, until the next [`Event::Current`].
     Gap(String),
@@ -122,7 +123,7 @@ pub(crate) struct Outbox(Bytes);
 #[derive(Default)]
 pub(crate) struct Inbox(Vec<u8>);
 
-/// The pieces do not decode to a message.
+/// The pieces do not decode to a message, or exceed `MESSAGE_BYTES_MAX`.
 #[derive(Debug)]
 pub(crate) struct Malformed;
 

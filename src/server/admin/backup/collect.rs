@@ -1,7 +1,8 @@
 //! Reads a partitioned cluster for a backup: one shard after another, each from one replica.
 //!
-//! A shard's *source* is a serving replica that holds every write that any reachable replica held when the backup
-//! reached that shard. The source is read in slices, each of which ends with the cursor for the next.
+//! A shard's *source* is a serving replica that holds every write that the reachable serving replicas held when the
+//! search for it began. The source is read in slices, each of which ends with the cursor for the next. With `quorumor
+//! backup --local`, the sources are simply this node's replicas.
 //!
 //! The collector keeps a local source alive with an `Arc`, so the backup continues even if that replica moves away. If
 //! a remote source is lost after its first slice, the backup fails. Another replica cannot continue from the cursor,
@@ -25,8 +26,8 @@ use crate::task;
 /// How long the backup looks for a shard's source before it fails.
 const SEARCH_TIME: Duration = Duration::from_secs(20);
 
-/// How long a replica may take to get the other replicas' writes. After that their vectors are queried again, as a
-/// resync or a mode switch may have discarded some writes.
+/// How long a search waits for one replica to get the other replicas' writes. After that it starts over with their
+/// current vectors, as a resync or a mode switch may have discarded some of the awaited writes.
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -35,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(super) struct Collector {
     admin: Arc<Admin>,
-    /// The shards that have not been started. Their sources are known in advance only in a local backup.
+    /// The shards that have not been started. Their sources are known in advance only with `--local`.
     waiting: VecDeque<(ShardId, Option<Source>)>,
     /// The shard in progress, with the cursor of its next slice.
     reading: Option<(ShardId, Source, Cursor)>,
@@ -49,7 +50,7 @@ enum Source {
 }
 
 impl Collector {
-    /// Returns a collector for all shards of the cluster. With `is_local` it reads only the node's own replicas,
+    /// Returns a collector for all shards of the cluster. With `only_own_replicas` it reads just this node's replicas,
     /// whatever their role or lag.
     pub(super) fn new(admin: Arc<Admin>, is_local: bool) -> Self {
         let with_local_source = |replica: Arc<Replica>| {
@@ -129,12 +130,12 @@ impl Collector {
         }
     }
 
-    /// Waits up to `CATCH_UP_TIME` for a serving replica that holds all writes that the serving replicas have at the
-    /// start.
+    /// Asks the replicas which writes they hold, and then waits up to `CATCH_UP_TIME` for one serving replica that
+    /// holds all of those of the serving replicas.
     ///
-    /// With `includes_leaving`, it must also hold those of replicas that do not serve. A leaving replica is usually
-    /// about to hand its writes over. But writes from a retired node never arrive, so only the first attempt waits for
-    /// them.
+    /// With `includes_non_serving`, it must also hold the writes of the other replicas, since a leaving replica is
+    /// usually about to hand its writes over. If that replica's node was retired, they never arrive, so only the first
+    /// attempt sets this.
     async fn find_source(&self, shard: ShardId, includes_leaving: bool) -> Option<Source> {
         let deadline = Instant::now() + CATCH_UP_TIME;
         let mut reads_first = true;
@@ -161,8 +162,8 @@ impl Collector {
         }
     }
 
-    /// Asks a shard's replicas for their version vectors. Returns those that answer in the order of preference: the
-    /// local one first, and any that are being replaced last.
+    /// Asks a shard's reachable replicas for their version vectors. The answers are sorted by preference as a source:
+    /// this node's replica first, and any that are being replaced last.
     ///
     /// With `reads_first`, a replica in strong mode first does a quorum read, which brings it up to date.
     async fn describe_replicas(

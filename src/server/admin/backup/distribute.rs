@@ -24,7 +24,8 @@ const SEARCH_TIME: Duration = Duration::from_secs(15);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Restores `cells`, which are in key order, durably. After an error, `counts` covers the cells restored so far.
+/// Restores `cells` durably. They must be sorted as `restore::cells` returns them. After an error, `counts` covers the
+/// cells restored so far.
 ///
 /// Internal keys, such as the roster's, are skipped. Tombstones are only counted, because a restore never deletes.
 pub(crate) async fn distribute(

@@ -24,8 +24,8 @@ fn remedy(gap: Gap) -> &'static str {
 
 /// Returns the warning that a backup needs, if any, or refuses the backup.
 ///
-/// `is_unpartitioned` says that the home replica should have all keys. `is_local` is `quorumor backup --local`, which
-/// saves whatever the node has: only a sync in progress refuses it, and any other gap becomes a warning.
+/// `is_unpartitioned` says that the home replica should have all keys. `only_own_replicas` is `quorumor backup
+/// --local`, which saves whatever the node has: it is refused only during a sync, and any other gap becomes a warning.
 pub(super) fn check(
     admin: &Admin,
     is_unpartitioned: bool,
@@ -35,12 +35,13 @@ pub(super) fn check(
     let has_never_synced = is_unpartitioned && has_never_synced(admin);
     let is_damaged = replicas.iter().any(|it| it.lock().shard().state().integrity().is_damaged());
     let mut gaps = Vec::new();
-    // Otherwise the backup reads each shard from whichever replica is complete, so gaps at this node do not matter.
+    // Gaps at this node matter only if the backup must read its replicas. A full backup of a partitioned cluster picks
+    // a complete replica of each shard, at any node.
     if is_unpartitioned || is_local {
         gaps.extend(replicas.iter().filter_map(|replica| replica.lock().shard().gap()));
     }
-    // A damaged or empty node may have lost its list of members too, and then reports no gap. So assume one until the
-    // node has synced with a peer.
+    // A damaged or empty node may have lost its roster too. It then believes that it is the only member, and reports no
+    // gap. So assume a gap until the node has synced with a peer.
     if has_never_synced && is_damaged {
         gaps.push(Gap::Damaged);
     } else if has_never_synced && admin.replicas.home.lock().shard().store().keys_live() == 0 {
@@ -50,8 +51,8 @@ pub(super) fn check(
         return Err(Partial(*gap));
     }
     let diagnosis = diagnosis::of(admin);
-    // A degraded node may lack the writes of a member that is away, but only in eventual mode (`is_local`). In strong
-    // mode such a member has no writes of its own.
+    // A degraded node may lack the writes of a member that is away, but only in eventual mode. In strong mode such a
+    // member has no writes of its own.
     let has_eventual_replica = || replicas.iter().any(|it| it.is_local());
     let may_be_stale = !diagnosis.is_serving()
         || (diagnosis.service == Service::Degraded && has_eventual_replica());
@@ -69,8 +70,8 @@ pub(super) fn check(
     })
 }
 
-/// Returns why a backup would refuse this replica's copy, if it would. A data shard of a partitioned cluster
-/// (`is_placed`) is checked on its own, and the only shard together with its node.
+/// Returns why a backup would refuse this replica's copy, if it would. A data shard of a partitioned cluster is checked
+/// on its own. An unpartitioned node gets the whole `check`.
 pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
     if replica.is_placed {
         replica.lock().shard().gap()

@@ -115,8 +115,8 @@ async fn restore(replica: &Replica, records: &[u8]) -> Progress {
     Progress { counts, done: cell_count - cells.len(), error }
 }
 
-/// Returns the error text for a batch whose outcome is unknown. If a key in `cells` is larger than a slice and has
-/// several cells, the text names it: only such a key is written in parts, and so may be incomplete.
+/// Returns the error text for a batch whose outcome is unknown. If `cells` has a key that is larger than a slice and
+/// has several cells, the text warns of it. Such a key may be restored in several writes, and so may be incomplete.
 pub(super) fn timeout_message(cells: &VecDeque<BackedUp>) -> String {
     let mut text = "the replica did not answer in time".to_owned();
     let cells: Vec<_> = cells.iter().collect();

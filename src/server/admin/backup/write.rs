@@ -35,7 +35,7 @@ pub(crate) async fn write(
             guard.change(|shard, now, output| shard.restore(now, cells, BATCH_BYTES, total, output))
         };
         match restored {
-            // In strong mode the shard writes nothing directly.
+            // The shard writes nothing directly in strong mode, or while it holds requests.
             Err(RestoreRefused::Strong) => restore_through_log(replica, cells, total).await?,
             restored => restored.map_err(RestoreError::Refused)?,
         }

@@ -1,8 +1,10 @@
 //! Runs `quorumor orphans --apply`: writes a node's orphans into the cluster, one batch of keys at a time.
 //!
-//! A batch is submitted like a client's write, because the replica that keeps the orphans may no longer serve its
-//! shard. The protocol calls this *adopting* them. The batch's orphans are marked as applied after the reply. A crash
-//! in between is harmless, because a batch can safely be applied twice.
+//! The protocol calls this *adopting* the orphans. The replica that keeps them may no longer serve its shard, so a
+//! batch is submitted like a client's write, and is routed to a replica that does.
+//!
+//! The batch's orphans are marked as applied after the reply. A crash in between is harmless, because a batch can
+//! safely be applied twice.
 
 use std::sync::Arc;
 
@@ -25,7 +27,7 @@ use crate::server::requests::Client;
 const NOT_CAUGHT_UP: &str =
     "this node has not caught up with its cluster yet, so it does not know its orphans";
 
-/// One run of `quorumor orphans --apply`.
+/// One invocation of `quorumor orphans --apply`.
 pub(crate) struct Apply {
     admin: Arc<Admin>,
     /// Whether orphans also replace newer writes.
@@ -51,7 +53,7 @@ pub(crate) struct Skipped {
     reason: &'static str,
 }
 
-/// The result of a run, counted in orphans.
+/// The result of an `Apply`, counted in orphans.
 #[derive(Debug, Serialize)]
 pub(crate) struct Summary {
     applied: usize,
@@ -72,7 +74,7 @@ pub(crate) struct LevelTooLow(u8);
 type KeyOrphans = (Key, Vec<Orphan>);
 
 impl Apply {
-    /// Starts a run. With `overwrites`, orphans also replace newer writes.
+    /// With `overwrites`, orphans also replace newer writes. Fails below wire level 22, which added the applying step.
     pub(crate) fn new(admin: &Arc<Admin>, overwrites: bool) -> Result<Self, LevelTooLow> {
         let level = admin.replicas.home.lock().shard().wire_level();
         if level < LEVEL_22 {
@@ -104,7 +106,6 @@ impl Apply {
         Some(Vec::new())
     }
 
-    /// Returns the run's summary.
     pub(crate) fn finish(self) -> Summary {
         let replicas = self.admin.replicas.data();
         let remaining: usize =

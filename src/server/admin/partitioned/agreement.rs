@@ -16,7 +16,7 @@ use crate::protocol::store::Fingerprint;
 use crate::server::placement::partition::Partition;
 use crate::server::replica::queries::{Agreement, Opinion};
 
-/// The pause between two rounds of reports.
+/// The pause between two polls of the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Polls all nodes until their replicas agree, or until `deadline`.
@@ -42,9 +42,9 @@ pub(super) async fn wait(partition: &Partition, deadline: Instant) -> Agreement 
 
 /// Sums the digest hashes and fingerprints of all shards for `node`.
 ///
-/// Nodes hold different shards, so their own sums could not be compared. For a shard that `node` does not hold, this
-/// therefore uses the querying node's replica, or else the first that has reported. Then all nodes have the same sum
-/// exactly if each shard's replicas agree.
+/// Nodes hold different shards, so sums over just their own replicas could not be compared. For a shard that `node`
+/// does not hold, this therefore uses a stand-in: the querying node's replica, or else the first that has reported. All
+/// sums then cover all shards, and are equal exactly if each shard's replicas agree.
 fn sum_hashes(overview: &Overview, reports: &Reports, node: NodeId) -> (DigestHash, Fingerprint) {
     let shard_reports = overview.table().placements().filter_map(|(shard, placement)| {
         let candidates = [node, overview.me].into_iter().chain(placement.nodes());

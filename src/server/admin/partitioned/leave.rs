@@ -2,12 +2,12 @@
 //! decisions.
 //!
 //! To *leave*, a node marks itself as *draining* in the placement table, and the planner moves its replicas away. Once
-//! it holds none, it leaves the roster of the control shard. Only that last step sets `stopping.is_leaving()`, and
-//! cannot be cancelled.
+//! it holds none, it leaves the roster of the control shard. Only that last step sets `stopping.is_leaving()`, and the
+//! operator cannot cancel it.
 //!
 //! A node that only *stops* keeps its replicas, and first waits until other nodes can serve without it. An in-memory
-//! node would lose them, so it *evacuates*: it drains, but waits only for the last copies and for the votes that a
-//! quorum needs.
+//! node would lose its replicas, so it *evacuates*. It sets the draining mark too, but waits only until it has handed
+//! over each shard's last copy and the votes that a quorum needs.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -68,8 +68,8 @@ pub(crate) enum DrainError {
 /// Tracks whether a stopping node's hand-over still advances.
 struct Progress {
     deadline: Instant,
-    /// The table's version plus the applied slots of the local logs. A move raises the former, and a change of voters
-    /// the latter, so any change of the sum is progress.
+    /// The table's version plus the applied slots of this node's logs. A move raises the former, and a change of voters
+    /// the latter, so any change of the sum counts as progress.
     steps: u64,
     /// When the hand-over counts as stalled, unless it makes progress first.
     stalls_at: Instant,
@@ -147,7 +147,7 @@ impl Partitioned {
         Ok(())
     }
 
-    /// Ends a drain. Running moves finish, and then the cluster is balanced again.
+    /// Removes this node's draining mark. Running moves finish, and then the cluster is balanced again.
     pub(crate) async fn cancel_leave(&self) -> Result<(), DrainError> {
         if self.host.stopping.is_leaving() {
             return Err(DrainError::TooLate);
@@ -178,7 +178,7 @@ impl Partitioned {
         }
     }
 
-    /// Before a stop: drains the data replicas, and then the control shard.
+    /// Before a stop: hands over the writes and votes of the data replicas, and then those of the control shard.
     pub(super) async fn hand_over(&self, deadline: Instant) {
         if self.replicas.home.durable.is_none() {
             self.evacuate(deadline).await;
@@ -194,7 +194,7 @@ impl Partitioned {
         let copies: Vec<_> = self.replicas.data().into_iter().map(spawn).collect();
         let mut outcomes = join_all(copies).await;
         let overview = self.partition.overview();
-        // Correct the outcomes by the placement table, so that the log warns of the right keys.
+        // Correct the results by the placement table, so that the log warns of the right keys.
         for (replica, handover) in &mut outcomes {
             match overview.table().placement(replica.id) {
                 // The replica was moved away, so the shard no longer depends on this copy.
@@ -217,8 +217,8 @@ impl Partitioned {
         }
     }
 
-    /// Hands over what an in-memory node must not take with it when it stops: the last copy of a shard, and any vote
-    /// without which a shard has no quorum. Gives up as soon as no node is left to take them, as when all stop
+    /// Hands over what an in-memory node must not take with it when it stops: the last copy of a shard, and its vote in
+    /// a shard with fewer than three voters. Gives up as soon as no node is left to take them, as when all stop
     /// together.
     async fn evacuate(&self, deadline: Instant) {
         let overview = self.partition.overview();
@@ -267,8 +267,8 @@ impl Partitioned {
     /// Before a stop: waits until the shards that cannot serve without this node have another replica or voter, if they
     /// can get one.
     ///
-    /// A *resting* node has stopped cleanly, and normally keeps its place in the table. This removes its replicas from
-    /// such shards, so that the planner replaces them.
+    /// Such a shard may still have a replica at a *resting* node, which has stopped cleanly and normally keeps its
+    /// place in the table. This removes that replica from the table, so that the planner adds one at a live node.
     async fn await_replacements(&self, deadline: Instant) {
         let (mut progress, mut has_logged) = (Progress::new(deadline), false);
         loop {

@@ -45,7 +45,7 @@ pub enum NoticeKind {
     NoQuorum,
     /// A member is down.
     NodeDown,
-    /// Shards have fewer copies than they should.
+    /// Shards have fewer serving copies or voters than they should.
     UnderReplicated,
     /// Strong mode runs with two replicas.
     NoFaultTolerance,
@@ -218,8 +218,8 @@ fn trouble_notice(
 
 /// Phrases the notice for a member that is down, and says whether that blocks a move or a switch.
 fn down_notice(overview: &Overview, node: NodeId) -> ShardNotice {
-    // The table as the planner would change it next if the absent members with replicas were up. A move in it that
-    // involves this member is therefore waiting for the member.
+    // Plan the next table as if the absent members that hold replicas were up. If a shard of this member moves in that
+    // table, the move is due and waits for the member.
     let planned_table = overview.planned_table(&overview.awaited());
     let its_shards =
         || planned_table.shards.iter().filter(|placement| placement.role(node).is_some());

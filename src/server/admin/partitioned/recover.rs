@@ -65,8 +65,8 @@ impl ClusterRecovery<'_> {
                 Ok(planned) => break planned,
                 Err(error) => error,
             };
-            // A refusal may only mean that the failure detector has not noticed a crash yet. Other errors get more
-            // time.
+            // A refusal can be premature, because the failure detector may not have noticed a crash yet, so retry until
+            // it has had time to. Other errors, such as survivors that disagree on who is up, are retried for longer.
             let is_refusal = matches!(error, RecoverError::Refused(_));
             let retry_time = if is_refusal { DETECTION_TIME } else { AGREEMENT_TIME };
             if began.elapsed() >= retry_time {
@@ -90,7 +90,8 @@ impl ClusterRecovery<'_> {
         let control_plan = self.control().lock().shard().plan_forced_recovery(Mode::Strong)?;
         let plans = survey.plan(&self.table(), &BTreeSet::new());
         let plans = plans.map_err(|undecided| RecoverError::Blocked(undecided.to_string()))?;
-        // An unforced plan is refused while the control shard has its majority. Then nothing needs recovery.
+        // No data shard needs recovery. If the control shard also refuses an unforced plan, it still has its majority,
+        // and there is nothing to do.
         if plans.is_empty() && self.control().lock().shard().plan_recovery(None).is_err() {
             return Err(RecoveryRefused::HasQuorum.into());
         }
@@ -123,12 +124,14 @@ impl ClusterRecovery<'_> {
     /// Steps 3 and 4. Returns the plans that were carried out. They may differ from the `expected` ones of step 1,
     /// because step 2 merges the survivors' control shards, and so may have brought a newer table.
     async fn recover_shards(&self, expected: &Plans) -> Result<Plans, String> {
-        // Step 2 has retired the lost nodes, so a shard in eventual mode may seem to have a majority again. It may
-        // still lack the epoch in the table, so recover every shard that step 1 found without a majority.
+        // Step 2 has retired the lost nodes, so a shard in eventual mode may seem to have a majority again. But its
+        // survivors may have missed the epoch that the table records for it, which only step 4 repairs. So recover
+        // every shard that step 1 found without a majority, whatever it reports now.
         let known_lost = expected.iter().filter(|(_, plan)| plan.action == Action::Recover);
         let known_lost = known_lost.map(|(shard, _)| *shard).collect();
         let (plans, mode, version) = retry(|| self.update_placement(&known_lost)).await?;
-        // A shard's first replica coordinates its recovery. A shard that starts empty has none, and needs no step 4.
+        // The first replica in a shard's plan is its coordinator. A shard that starts empty has none, and needs no step
+        // 4.
         let work: Vec<_> = plans
             .iter()
             .filter_map(|(shard, plan)| Some((*shard, *plan.nodes.first()?, &plan.nodes)))
@@ -136,7 +139,7 @@ impl ClusterRecovery<'_> {
         for chunk in work.chunks(SHARDS_AT_ONCE_MAX) {
             self.recover_chunk(chunk, mode, version).await?;
         }
-        // Step 3 could not request the new mode if an earlier switch was still running. Do that now.
+        // Step 3 could not request strong mode if a switch to eventual mode was still running. Do that now.
         if let Some(to) = self.options.to.filter(|to| *to != mode) {
             let switch = |table: &mut Table| {
                 if table.switch_to(to) {

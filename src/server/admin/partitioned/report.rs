@@ -1,5 +1,5 @@
 //! Collects each node's report on its replicas, with one request per node. The reports feed `quorumor shards`, the
-//! readiness check and mode switches.
+//! checks for readiness and agreement, and mode switches.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -23,11 +23,11 @@ pub(super) fn mode(partition: &Partition) -> StrongStatus {
     status
 }
 
-/// Returns the warnings about lost redundancy or service that this node can give without querying peers.
+/// Returns the warnings that this node can give without querying peers.
 pub(super) fn warning(partition: &Partition) -> Option<String> {
     let overview = partition.overview();
     let own_report = Reports(BTreeMap::from([(overview.me, report::own_report(partition))]));
-    // Keep only the notices about redundancy or service. `quorumor shards` lists the others too.
+    // These four kinds of notices are not repeated as warnings. `quorumor shards` lists them.
     let warnings = notices(&overview, &own_report).into_iter().filter(|notice| {
         use NoticeKind::{Forming, Leaving, NodeDown, Unwritable};
         !matches!(notice.kind, Forming | NodeDown | Leaving | Unwritable)
