@@ -88,7 +88,7 @@ impl Node {
     /// # Errors
     /// As [`Node::start`].
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
-    pub async fn start_at(config: NodeConfig, epoch: Instant) -> Result<Self, StartError> {
+    pub async fn start_at(config: NodeConfig, clock_zero: Instant) -> Result<Self, StartError> {
         Self::start_with(config, StartOptions { epoch: Some(epoch), ..StartOptions::default() })
             .await
     }
@@ -100,7 +100,7 @@ impl Node {
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
         // Complete the configuration. A data directory that remembers members' addresses expects peers too.
-        let epoch = options.epoch.unwrap_or_else(Instant::now);
+        let clock_zero = options.epoch.unwrap_or_else(Instant::now);
         let consistency = options.consistency.unwrap_or(config.consistency);
         let stored = config.storage.as_ref().and_then(|it| ClusterRecord::read(&it.directory));
         let stored = stored.unwrap_or_default();
@@ -122,7 +122,7 @@ impl Node {
         let level = shard.wire_level();
         let launch = setup::launch(&config, &options, layout)?;
         // Build the parts, lowest first. Only the router and the procedures differ between the layouts.
-        let host = Host::new(config, layout, options.overlay.clone(), levels, epoch);
+        let host = Host::new(config, layout, options.overlay.clone(), levels, clock_zero);
         let host = Arc::new(host.map_err(StartError::Random)?);
         let mut output = Output::default();
         shard.launch(host.now(), launch, &mut output);
@@ -186,10 +186,10 @@ impl Node {
         }
         self.replicas().all().iter().for_each(|replica| replica.stop());
         // Record the peers' addresses while the links still know them.
-        let recorded = self.0.cluster_file.record();
+        let refreshed = self.0.cluster_file.refresh();
         self.host().drain_transfers().await;
         self.net().close().await;
-        recorded.await;
+        refreshed.await;
         let node = self.clone();
         task::spawn_blocking(move || {
             node.0.cluster_file.close();
@@ -281,7 +281,7 @@ impl Parts {
     }
 
     fn spawn_periodic_tasks(&self) {
-        task::spawn(cluster_file::record_periodically(Arc::downgrade(&self.cluster_file)));
+        task::spawn(cluster_file::refresh_periodically(Arc::downgrade(&self.cluster_file)));
         task::spawn(conflicts::save_periodically(Arc::downgrade(&self.admin.conflict_file)));
         task::spawn(absence::share_totals_periodically(Arc::downgrade(&self.admin.replicas)));
         task::spawn(super::admin::diagnosis::log_changes(Arc::downgrade(&self.admin)));
@@ -304,14 +304,14 @@ fn check_secret(config: &NodeConfig, stored: &ClusterRecord) -> Result<(), Start
 /// Recovers the shards from the data directory. Without one, creates an empty home shard for the `wanted` layout.
 async fn load_shards(mut config: NodeConfig, wanted: Option<Layout>) -> Result<Loaded, StartError> {
     let Some(storage) = config.storage.clone() else {
-        let part = wanted.map(|layout| (layout, CONTROL));
-        let home = Shard::new(shard_config(&config, config.identity.node_id(), part)?);
+        let layout_and_shard = wanted.map(|layout| (layout, CONTROL));
+        let home = Shard::new(shard_config(&config, config.identity.node_id(), layout_and_shard)?);
         return Ok(Loaded { config, layout: wanted, home, data_shards: Vec::new(), storage: None });
     };
     task::spawn_blocking(move || {
         // This makes the new incarnation unique, even among copies of one data directory.
         let random = random()? as u32;
-        let shard_config = |id, part| shard_config(&config, id, part);
+        let shard_config = |id, layout_and_shard| shard_config(&config, id, layout_and_shard);
         let RecoveredNode { durable, directory, identity, layout, home, others } =
             durable::recover_node(&storage, &config.identity, wanted, shard_config, random)?;
         config.identity = identity;

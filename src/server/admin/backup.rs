@@ -305,13 +305,13 @@ impl Backup {
     /// Begins a backup of all shards, or with `only_own_replicas` of those that this node has.
     pub(crate) fn begin(
         admin: &Arc<Admin>,
-        is_local: bool,
+        only_own_replicas: bool,
         node: NodeKeepAlive,
     ) -> Result<Self, BeginBackupError> {
         let (layout, config) = (admin.host.layout, &admin.host.config);
-        let collector = layout.map(|_| Collector::new(Arc::clone(admin), is_local));
+        let collector = layout.map(|_| Collector::new(Arc::clone(admin), only_own_replicas));
         let is_unpartitioned = collector.is_none();
-        let warning = fitness::check(admin, is_unpartitioned, is_local)?;
+        let warning = fitness::check(admin, is_unpartitioned, only_own_replicas)?;
         if let Some(warning) = &warning {
             log::warn!("{warning}");
         }

@@ -95,7 +95,7 @@ impl ClusterFile {
 
     /// Copies the roster to the network layer, and starts a write of the file if that is out of date. The returned
     /// future only waits for the write, and does not keep the node running.
-    pub(crate) fn record(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn refresh(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
         let (host, guard) = (&self.home.host, self.home.lock());
         let shard = guard.shard();
         let (members, has_data) = (other_members(shard), has_data(shard));
@@ -165,10 +165,10 @@ pub(crate) fn other_members(home: &Shard) -> BTreeSet<NodeId> {
 }
 
 /// Updates the network layer and the file until the node closes.
-pub(crate) async fn record_periodically(file: Weak<ClusterFile>) {
+pub(crate) async fn refresh_periodically(file: Weak<ClusterFile>) {
     let running = || file.upgrade().filter(|file| !file.home.host.is_closed());
-    while let Some(recorded) = running().map(|file| file.record()) {
-        recorded.await;
+    while let Some(refreshed) = running().map(|file| file.refresh()) {
+        refreshed.await;
         tick(INTERVAL).await;
     }
 }

@@ -63,9 +63,9 @@ pub(super) async fn drain_home(members: &Members, deadline: Instant) -> Handover
 }
 
 /// Logs the data that only this node may hold, given the handover of each of its data replicas.
-pub(super) fn log_unconfirmed(home: &Replica, outcomes: &[(Arc<Replica>, Handover)]) {
+pub(super) fn log_unconfirmed(home: &Replica, handovers: &[(Arc<Replica>, Handover)]) {
     let (mut unconfirmed_keys, mut unconfirmed_writes, mut orphans) = (0, 0, 0);
-    for (replica, handover) in outcomes {
+    for (replica, handover) in handovers {
         let guard = replica.lock();
         orphans += guard.shard().orphans().count();
         if *handover != Handover::Confirmed {

@@ -30,7 +30,7 @@ use crate::server::replica::list::Replicas;
 use crate::task;
 
 /// How long the readiness check waits for a linearizable read.
-const PROBE_TIME: Duration = Duration::from_secs(2);
+const QUORUM_READ_TIME: Duration = Duration::from_secs(2);
 
 /// How often [`halted`] polls. A halted node already refuses requests, so this can be slow.
 const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -163,14 +163,16 @@ async fn why_not_serving(replica: Arc<Replica>) -> Option<String> {
     let why = match readiness {
         Readiness::Ready => return None,
         Readiness::Unready(why) => why,
-        Readiness::Undecided => probe_quorum(&replica).await?,
+        Readiness::Undecided => try_quorum_read(&replica).await?,
     };
     Some(if replica.is_placed { format!("shard {}: {why}", replica.id.0) } else { why })
 }
 
 /// Tries a linearizable read at this replica, and returns why it failed.
-async fn probe_quorum(replica: &Replica) -> Option<String> {
-    match timeout(PROBE_TIME, replica.execute(Operation::Keys(Keys::Exists(Vec::new())))).await {
+async fn try_quorum_read(replica: &Replica) -> Option<String> {
+    match timeout(QUORUM_READ_TIME, replica.execute(Operation::Keys(Keys::Exists(Vec::new()))))
+        .await
+    {
         Ok(outcome) => outcome.answer.err().map(|why| why.to_string()),
         Err(_) => Some(match replica.state().wait() {
             Some(wait) => format!("this node waits for {wait}"),

@@ -106,10 +106,10 @@ impl Cluster {
         &self,
         links: Vec<(NodeId, NodeId, LinkFault)>,
     ) -> Result<(), PeerError> {
-        let (observers, others): (Vec<_>, Vec<_>) =
+        let (observer_links, others): (Vec<_>, Vec<_>) =
             links.into_iter().partition(|(a, b, _)| self.is_observer(*a) || self.is_observer(*b));
         let mut result = Ok(());
-        for group in [others, observers] {
+        for group in [others, observer_links] {
             let spawn = |(a, b, fault)| {
                 let cluster = self.clone();
                 task::spawn(async move { cluster.set_link(a, b, fault).await })

@@ -87,7 +87,7 @@ pub(crate) fn random() -> Result<u64, StartError> {
 pub(crate) fn shard_config(
     config: &NodeConfig,
     id: NodeId,
-    part: Option<(Layout, ShardId)>,
+    layout_and_shard: Option<(Layout, ShardId)>,
 ) -> Result<Config, StartError> {
     // Without storage a node cannot count its starts, so each start takes a random incarnation. 48 bits keep it far
     // below the highest that peers accept, 2⁶².
@@ -119,13 +119,13 @@ pub(crate) fn shard_config(
         if config.discovery { Some(DISCOVERY_HOLD_TIME) } else { has_peers.then_some(HESITATION) };
     shard.voters = config.voters;
     shard.value_bytes_max = config.value_bytes_max;
-    let is_control = part.is_some_and(|(_, id)| id == CONTROL);
+    let is_control = layout_and_shard.is_some_and(|(_, id)| id == CONTROL);
     shard.memory_bytes_max = config.memory_bytes_max.filter(|_| !is_control);
     shard.hash_seed = random()?;
     if let Some(storage) = &config.storage {
         shard.durability = storage.durability;
     }
-    if let Some((layout, id)) = part {
+    if let Some((layout, id)) = layout_and_shard {
         configure(&mut shard, layout, id);
     }
     Ok(shard)

@@ -277,14 +277,14 @@ impl Node {
     /// # Errors
     /// When this node knows that its copy is partial, or the system gives no random numbers.
     pub fn backup(&self) -> Result<Backup, BackupRefused> {
-        let is_local = false;
-        Ok(self.begin_backup(is_local)?)
+        let only_own_replicas = false;
+        Ok(self.begin_backup(only_own_replicas)?)
     }
 
     /// Like [`Node::backup`]. With `only_own_replicas`, it reads this node's replicas even if they are damaged or
     /// stale.
-    pub(crate) fn begin_backup(&self, is_local: bool) -> Result<Backup, BeginBackupError> {
-        Backup::begin(self.admin(), is_local, Arc::clone(&self.0) as _)
+    pub(crate) fn begin_backup(&self, only_own_replicas: bool) -> Result<Backup, BeginBackupError> {
+        Backup::begin(self.admin(), only_own_replicas, Arc::clone(&self.0) as _)
     }
 
     /// Begins to restore a backup into this node, by the rules of [`crate::protocol::restore`].

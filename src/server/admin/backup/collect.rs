@@ -52,12 +52,12 @@ enum Source {
 impl Collector {
     /// Returns a collector for all shards of the cluster. With `only_own_replicas` it reads just this node's replicas,
     /// whatever their role or lag.
-    pub(super) fn new(admin: Arc<Admin>, is_local: bool) -> Self {
+    pub(super) fn new(admin: Arc<Admin>, only_own_replicas: bool) -> Self {
         let with_local_source = |replica: Arc<Replica>| {
             let store = StoreId::of(replica.lock().shard());
             (replica.id, Some(Source::Local(replica, store)))
         };
-        let waiting = if is_local {
+        let waiting = if only_own_replicas {
             admin.replicas.data().into_iter().map(with_local_source).collect()
         } else {
             admin.host.shards().ids().map(|shard| (shard, None)).collect()
@@ -115,8 +115,8 @@ impl Collector {
         let deadline = Instant::now() + SEARCH_TIME;
         let mut is_first_attempt = true;
         loop {
-            let includes_leaving = std::mem::take(&mut is_first_attempt);
-            let why = match self.find_source(shard, includes_leaving).await {
+            let includes_non_serving = std::mem::take(&mut is_first_attempt);
+            let why = match self.find_source(shard, includes_non_serving).await {
                 Some(source) => match self.read_slice(shard, &source, Cursor::default()).await {
                     Ok(slice) => return Ok((source, slice)),
                     Err(why) => why,
@@ -136,14 +136,15 @@ impl Collector {
     /// With `includes_non_serving`, it must also hold the writes of the other replicas, since a leaving replica is
     /// usually about to hand its writes over. If that replica's node was retired, they never arrive, so only the first
     /// attempt sets this.
-    async fn find_source(&self, shard: ShardId, includes_leaving: bool) -> Option<Source> {
+    async fn find_source(&self, shard: ShardId, includes_non_serving: bool) -> Option<Source> {
         let deadline = Instant::now() + CATCH_UP_TIME;
         let mut reads_first = true;
         let mut replicas = self.describe_replicas(shard, reads_first).await;
         // One quorum read is enough. The polls below only wait for a replica to catch up.
         reads_first = false;
         let mut wanted = VersionVector::default();
-        for (_, replica) in replicas.iter().filter(|(_, it)| includes_leaving || it.is_serving) {
+        for (_, replica) in replicas.iter().filter(|(_, it)| includes_non_serving || it.is_serving)
+        {
             wanted.join(&replica.held);
         }
         loop {

@@ -29,7 +29,7 @@ fn remedy(gap: Gap) -> &'static str {
 pub(super) fn check(
     admin: &Admin,
     is_unpartitioned: bool,
-    is_local: bool,
+    only_own_replicas: bool,
 ) -> Result<Option<String>, Partial> {
     let replicas = admin.replicas.data();
     let has_never_synced = is_unpartitioned && has_never_synced(admin);
@@ -37,7 +37,7 @@ pub(super) fn check(
     let mut gaps = Vec::new();
     // Gaps at this node matter only if the backup must read its replicas. A full backup of a partitioned cluster picks
     // a complete replica of each shard, at any node.
-    if is_unpartitioned || is_local {
+    if is_unpartitioned || only_own_replicas {
         gaps.extend(replicas.iter().filter_map(|replica| replica.lock().shard().gap()));
     }
     // A damaged or empty node may have lost its roster too. It then believes that it is the only member, and reports no
@@ -47,7 +47,7 @@ pub(super) fn check(
     } else if has_never_synced && admin.replicas.home.lock().shard().store().keys_live() == 0 {
         gaps.push(Gap::NeverSynced);
     }
-    if let Some(gap) = gaps.iter().find(|gap| !is_local || **gap == Gap::Syncing) {
+    if let Some(gap) = gaps.iter().find(|gap| !only_own_replicas || **gap == Gap::Syncing) {
         return Err(Partial(*gap));
     }
     let diagnosis = diagnosis::of(admin);
@@ -76,8 +76,8 @@ pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
     if replica.is_placed {
         replica.lock().shard().gap()
     } else {
-        let (is_unpartitioned, is_local) = (true, false);
-        check(admin, is_unpartitioned, is_local).err().map(|Partial(gap)| gap)
+        let (is_unpartitioned, only_own_replicas) = (true, false);
+        check(admin, is_unpartitioned, only_own_replicas).err().map(|Partial(gap)| gap)
     }
 }
 

@@ -192,10 +192,10 @@ impl Partitioned {
             })
         };
         let copies: Vec<_> = self.replicas.data().into_iter().map(spawn).collect();
-        let mut outcomes = join_all(copies).await;
+        let mut handovers = join_all(copies).await;
         let overview = self.partition.overview();
         // Correct the results by the placement table, so that the log warns of the right keys.
-        for (replica, handover) in &mut outcomes {
+        for (replica, handover) in &mut handovers {
             match overview.table().placement(replica.id) {
                 // The replica was moved away, so the shard no longer depends on this copy.
                 Some(placement) if placement.role(overview.me).is_none() => {
@@ -208,7 +208,7 @@ impl Partitioned {
                 _ => {}
             }
         }
-        drain::log_unconfirmed(&self.replicas.home, &outcomes);
+        drain::log_unconfirmed(&self.replicas.home, &handovers);
         if self.host.stopping.is_leaving() {
             // The node holds no data any more, so it may stop whether or not this finishes.
             let _ = timeout(drain::leave_timeout(deadline), self.host.stopping.left()).await;

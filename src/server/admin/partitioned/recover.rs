@@ -136,8 +136,8 @@ impl ClusterRecovery<'_> {
             .iter()
             .filter_map(|(shard, plan)| Some((*shard, *plan.nodes.first()?, &plan.nodes)))
             .collect();
-        for chunk in work.chunks(SHARDS_AT_ONCE_MAX) {
-            self.recover_chunk(chunk, mode, version).await?;
+        for batch in work.chunks(SHARDS_AT_ONCE_MAX) {
+            self.recover_batch(batch, mode, version).await?;
         }
         // Step 3 could not request strong mode if a switch to eventual mode was still running. Do that now.
         if let Some(to) = self.options.to.filter(|to| *to != mode) {
@@ -182,7 +182,7 @@ impl ClusterRecovery<'_> {
     }
 
     /// Step 4 for some shards, each with its coordinator and all its serving replicas.
-    async fn recover_chunk(
+    async fn recover_batch(
         &self,
         shards: &[(ShardId, NodeId, &Vec<NodeId>)],
         mode: Mode,
