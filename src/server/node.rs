@@ -89,8 +89,11 @@ impl Node {
     /// As [`Node::start`].
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub async fn start_at(config: NodeConfig, clock_zero: Instant) -> Result<Self, StartError> {
-        Self::start_with(config, StartOptions { epoch: Some(epoch), ..StartOptions::default() })
-            .await
+        Self::start_with(
+            config,
+            StartOptions { epoch: Some(clock_zero), ..StartOptions::default() },
+        )
+        .await
     }
 
     /// Like [`Node::start`], with further options.
