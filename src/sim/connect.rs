@@ -129,7 +129,7 @@ impl World {
     pub(super) fn connect(&mut self, one: usize, other: usize) {
         let is_responsive = |node: &Node| node.is_up() && !node.paused;
         let pair = [&self.nodes[one], &self.nodes[other]];
-        // One end must be a seed node or a member, or else neither would know the other's address.
+        // One end must be a seed node or a member. Otherwise neither would know the other's address.
         let can_connect =
             pair.into_iter().all(is_responsive) && pair.iter().any(|node| node.is_known);
         if !can_connect
@@ -151,6 +151,7 @@ impl World {
         }
     }
 
+    /// Returns a random duration of up to `max`.
     pub(super) fn random_delay(&mut self, max: Duration) -> Duration {
         max.mul_f64(self.network.rng().f64())
     }

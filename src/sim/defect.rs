@@ -8,18 +8,18 @@ pub enum Defect {
     AcknowledgesUnsynced,
     /// A replica confirms a copy before it is synced.
     ConfirmsUnsynced,
-    /// A batch is executed twice.
+    /// A replica now and then executes a routed batch of tasks twice.
     RepeatsBatches,
     /// A pipeline is executed backwards.
     ReversesPipelines,
-    /// A replica executes a node's requests without waiting for the writes that this node has routed to another replica
-    /// before.
+    /// A replica executes a routed batch at once, although it lacks writes that the batch's sender has routed to
+    /// another replica before.
     IgnoresEarlierWrites,
     /// In strong mode a read is answered without asking the voters.
     ReadsLocally,
     /// A read that fails is answered with nil.
     AnswersNilForErrors,
-    /// `DEL` counts its keys but does not delete them.
+    /// For some keys, `DEL` replies as usual but does not delete the key.
     SkipsDeletes,
     /// Orphans are dismissed without an operator.
     DiscardsOrphans,

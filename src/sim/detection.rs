@@ -5,9 +5,9 @@
 //! a profile. The caller can kill and pause nodes, and cut links in one direction. A paused node queues what arrives.
 //! When it resumes, it handles its overdue timer before those datagrams, which is the worst order for a detector.
 //!
-//! Links behave as in the server. A node that declares a peer down closes the link, and the peer is notified if
-//! possible. They reconnect shortly afterwards if both are alive and reachable. Only the detectors notice a kill,
-//! because QUIC would take seven seconds.
+//! A node that declares a peer down closes their link, as in the server. The peer learns of that one latency later,
+//! even if the link is cut. They reconnect shortly afterwards if both are alive and reachable. A kill does not close
+//! the node's links, because QUIC's idle timeout of seven seconds is much slower than the detectors.
 //!
 //! The seed alone determines the run.
 
@@ -272,7 +272,8 @@ impl Detection {
                 }
             }
             Scheduled::Unlinked { node, peer, link } => {
-                // If the pair has a newer link, the end of the old one has been reported already, so skip this entry.
+                // If the pair has a newer link by now, skip this entry. The detector would take it for the end of that
+                // link.
                 if self.links.get(&pair(node, peer)).is_none_or(|newer| *newer == link)
                     && let Some(peer) = self.ids.get(peer).copied()
                 {
@@ -441,6 +442,7 @@ mod tests {
         }
     }
 
+    /// A node that receives nothing suspects its own link first, and so waits longer before it declares peers down.
     #[test]
     fn a_node_isolated_for_two_seconds_declares_nobody_down() {
         for (nodes, seed) in (0..30).flat_map(|seed| [(3, seed), (4, seed), (8, seed)]) {
@@ -455,6 +457,8 @@ mod tests {
         }
     }
 
+    /// Node 0 cannot tell the death of all its peers from a failure of its own link, so it adds 1.5 s to the usual 1.7
+    /// s.
     #[test]
     fn losing_all_peers_delays_detection_by_at_most_one_and_a_half_seconds() {
         for (nodes, seed) in (0..20).flat_map(|seed| [(3, seed), (5, seed)]) {
@@ -471,8 +475,9 @@ mod tests {
         }
     }
 
-    /// The failed node's neighbour needs 1.7 s to declare it down. The other nodes probe it for 1 s from when that
-    /// neighbour begins to suspect it.
+    /// The node that watches the failed one suspects it after 0.7 s, and declares it down after 1 s of unanswered
+    /// pings. Each other node pings it for 1 s from when it learns of the suspicion. No node may add the 1.5 s that it
+    /// waits when its own link seems to have failed.
     #[test]
     fn a_single_failure_is_detected_without_extra_delay() {
         for (nodes, seed) in (0..20).flat_map(|seed| [(2, seed), (3, seed), (5, seed)]) {

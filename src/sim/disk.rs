@@ -12,7 +12,8 @@ use crate::protocol::id::ShardId;
 use crate::protocol::record::Append;
 use crate::protocol::recovery::Recovery;
 
-/// The interval between syncs if writes are acknowledged before they are durable.
+/// The longest duration of the periodic sync on a normal disk. That sync covers the records that nothing waits for, and
+/// the next one can start as soon as it ends.
 pub const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The extra time that a sync takes on a slow disk, such as a shared, worn or remote one.
@@ -41,7 +42,8 @@ impl Disk {
         self.durable
     }
 
-    /// Appends records in the same pieces as a real journal gets, and asserts that a real journal would accept them.
+    /// Appends one frame for each of `Append::pieces`, the units that a journal must keep or lose as a whole. Panics if
+    /// one is too large.
     pub(super) fn append(&mut self, shard: ShardId, append: &Append) {
         append.check_pieces();
         self.frames.extend(append.pieces().map(|piece| (shard, Some(piece.to_vec()))));
@@ -57,7 +59,7 @@ impl Disk {
     }
 
     /// Starts a sync of all frames, unless they are durable already. Returns the sync's random duration and the
-    /// position that it covers. The caller calls `synced` after that duration.
+    /// position that it covers. The caller calls `complete_sync` after that duration.
     pub(super) fn sync(
         &mut self,
         duration_max: Duration,
@@ -74,7 +76,7 @@ impl Disk {
         Some((time, self.end()))
     }
 
-    /// Completes a sync: the frames up to `position` are durable.
+    /// Makes the frames up to `position` durable.
     pub(super) fn synced(&mut self, position: usize) {
         self.durable = self.durable.max(position);
     }

@@ -1,10 +1,9 @@
 //! A measurement in virtual time: issues a *load* of writes at given times, and reports when each write is acknowledged
 //! and when it becomes visible at each node.
 //!
-//! The nodes run the server's protocol code, and the links follow the same profiles as real emulated links. Messages
-//! have their real size, although they are only measured and not encoded, and are delivered as by QUIC
-//! ([`Reliable`](super::plan::Delivery::Reliable)). Processing takes no time, so an experiment measures the protocol
-//! and the links, but not the machine.
+//! The nodes run the server's protocol code, and the links follow the same profiles as real emulated links. A message
+//! is encoded to find its real size, and is delivered as by QUIC ([`Reliable`](super::plan::Delivery::Reliable)).
+//! Processing takes no time, so an experiment measures the protocol and the links, but not the machine.
 //!
 //! The cluster first warms up, until all nodes are connected and their first rounds are over. The times of the writes
 //! and of the profile's partitions count from then.
@@ -197,8 +196,8 @@ mod tests {
 
     /// Runs an experiment. Also returns, for each write, the time from its acknowledgement until the last node had it.
     fn measure(experiment: &Experiment) -> (Outcome, Vec<Option<Duration>>) {
-        // For each stamp in `seen`: how many nodes have the write, and when the last of them got it.
         let mut written = BTreeMap::new();
+        // For each stamp: how many nodes have the write, and when the last of them got it.
         let mut seen: BTreeMap<Stamp, (usize, Duration)> = BTreeMap::new();
         let outcome = run(experiment, |observation| match observation {
             Observation::Written { write, stamp, at } => {
@@ -258,7 +257,7 @@ mod tests {
     /// Lost packets are retransmitted, so no write has to wait for the next round.
     #[test]
     fn lost_packets_cost_time_and_nothing_else() {
-        // In the second case nearly everything happens after the last write was issued.
+        // In writes per second. At the higher rate all writes are issued within 1 ms, before the first retransmission.
         for rate in [100.0, 100_000.0] {
             let mut experiment = experiment("lossy", 6, 100, rate);
             experiment.settings.interval = Duration::from_secs(1_000);
@@ -292,7 +291,7 @@ mod tests {
         }
     }
 
-    /// Rounds alone reach all nodes with every strategy, and relayed pushes reach far more nodes than the fan-out.
+    /// Each strategy reaches all 40 nodes, both by rounds alone and with eager pushes.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn every_strategy_reaches_all_nodes() {

@@ -2,13 +2,16 @@
 //! a TTL, reads, and writes *marks*: keys that are written only once, so that the checker can see when a write takes
 //! effect.
 //!
-//! - `past`: a write whose client got no definite reply must not take effect arbitrarily late. The write is *settled*
-//!   by a later successful request at its node, or once a majority has served without that node for [`CUTOFF_TIME`]. If
-//!   its mark has not appeared by then, it must never appear.
+//! - `past`: a write whose client got no definite reply must not take effect arbitrarily late. If its mark has not
+//!   appeared when the write is *settled*, it must never appear. Suppose that the client got `UNKNOWN`. Then a later
+//!   successful request at the same node settles the write, unless that node has restarted. If the client got `UNKNOWN`
+//!   or the node has stopped, a successful request elsewhere also settles it, once the others have served without that
+//!   node for [`CUTOFF_TIME`].
 //! - `lease`: a lock lasts its whole TTL from when it was requested, measured in true time even if a node's clock is
 //!   wrong. From wire level 29, that includes locks from a virtual machine whose clocks were stopped by a pause.
 //!
-//! Both hold within one strong epoch, from wire level 28.
+//! Both hold within one strong epoch. They need wire level 28, which adds terms, cutoffs and readings of other voters'
+//! clocks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,12 +52,12 @@ pub(super) struct GuaranteeChecker {
     requests: Vec<Request>,
     /// The marks that have not appeared and may still do so, by the index of their request.
     marks: BTreeMap<usize, PendingMark>,
-    /// The nodes that have a pending mark and no connection to any peer.
+    /// The nodes that have no connection to any peer. A node is added only if it has a pending mark.
     isolated_nodes: BTreeMap<usize, Isolation>,
     /// The locks that were granted.
     grants: Vec<Grant>,
-    /// Whether a node with a wrong clock has ever been one of fewer than three voters. The others cannot outvote its
-    /// clock then, so `lease` is not checked.
+    /// Whether the node with the wrong clock, or the virtual machine, has ever been one of fewer than three voters. The
+    /// others cannot outvote its clock then, so `lease` is no longer checked.
     lacks_clock_majority: bool,
     /// When the virtual machine resumes from a pause that this client has scheduled. The client then requests the lock
     /// there.
@@ -105,7 +108,8 @@ impl GuaranteeChecker {
         }
     }
 
-    /// Schedules the next call, and sends one random request if the lock's shard is in strong mode at all replicas.
+    /// Schedules the next call, unless the faults have ended. Sends one random request, if the chosen node and all
+    /// replicas of the lock's shard are in strong mode, at a wire level that has the guarantees.
     pub(super) fn send_next(&mut self, world: &mut World) {
         let now = world.now();
         if now >= world.faults_end() {
@@ -262,8 +266,8 @@ impl GuaranteeChecker {
                 .get(&node)
                 .and_then(|isolation| isolation.others_served_at)
                 .is_some_and(|at| at + CUTOFF_TIME <= served.sent_at);
-            // A node that still waits for the write may renew it after its return, so a cutoff settles only a write
-            // that nobody waits for.
+            // If the client still waits, its node may send the write again under a new term after it returns. So a
+            // cutoff settles only a write that no client waits for.
             let is_abandoned = is_given_up || !world.still_runs(node, incarnation);
             if is_followed_at_its_node || is_cut_off && is_abandoned {
                 mark.settled_at.get_or_insert(world.now());

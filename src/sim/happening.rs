@@ -87,11 +87,11 @@ pub(super) enum Timer {
     Pipeline(u32),
     /// The client of `guarantees`, which takes locks.
     Guarantee,
-    /// A client of a partitioned cluster, by its number.
+    /// A client of `partitioned` or `load`, by its number.
     Client(u32),
     /// The operator of a partitioned cluster polls its status.
     Operator,
-    /// A scripted command of that operator becomes due. The number is its index in the script.
+    /// A command of that operator becomes due. The number is its index in `Script::orders`.
     Order(u32),
 }
 

@@ -2,8 +2,9 @@
 //! replies and messages wait for a sync of the journal where the server would.
 //!
 //! Without a shard layout (`--shards`) the node has only its *home* replica, which takes all requests. With a layout
-//! the home replica is the control shard, and `partition` adds the data replicas and the routes. Every output is
-//! processed in the server's order: append, send, emit events, reply, set the timer.
+//! the home replica is the control shard, and `partition` adds the data replicas and the routes. A simulation with a
+//! fixed placement table has no control shard. Every output is processed in the server's order: append, send, emit
+//! events, reply, set the timer.
 //!
 //! A journal *position* is a number of frames on the node's `Disk`. An action that waits for position 0 runs at the end
 //! of the current step.
@@ -48,7 +49,6 @@ pub(super) use partition::Report;
 
 /// The in-memory state of a node, which is lost when it stops.
 pub(super) struct Host {
-    /// The node's index in the world.
     number: usize,
     seed: u64,
     incarnation: u64,
@@ -84,7 +84,8 @@ pub(super) struct HostContext<'a> {
 /// What the hosts did in one step. The world carries out the messages and syncs; checkers read the rest.
 #[derive(Default)]
 pub(super) struct Effects {
-    /// The messages, replies and events of all replicas.
+    /// The messages, replies and events of all replicas. A reply is listed here at once, even if it must wait for a
+    /// sync before it reaches its client.
     pub(super) output: Output,
     /// The node and shard of each event in `output.events`, in the same order.
     pub(super) sources: Vec<(usize, ShardId)>,
@@ -94,7 +95,7 @@ pub(super) struct Effects {
     pub(super) packets: Vec<Packet>,
     /// The duration and journal position of each new sync.
     pub(super) syncs: Vec<(Duration, usize)>,
-    /// The tokens of the replies that have reached their clients.
+    /// The tokens of the replies that have reached their clients in this step.
     pub(super) released: Vec<Token>,
     /// The decoded form of those replies that answer commands.
     pub(super) client_replies: Vec<(Token, ClientReply)>,
@@ -307,8 +308,9 @@ impl HostContext<'_> {
 
     /// Starts with open links to all of `ids`, without handshakes. This keeps the start of a large cluster cheap.
     pub(super) fn assume_links(&mut self, ids: Arc<Vec<NodeId>>, round_trip: Duration) {
-        // Transfers need to know a link before its first message only to stripe a value, which a larger cluster does
-        // not do.
+        // `World::offer` registers a link when the node first offers a message on it. Only receivers that exchange the
+        // stripes of a large value need their links earlier. A value for more than `STRIPES_MAX` receivers is not
+        // striped, so a larger cluster skips this.
         if ids.len() <= STRIPES_MAX + 1 {
             for peer in ids.iter().filter(|it| **it != id_of(self.host.number)) {
                 self.host
@@ -341,7 +343,8 @@ impl HostContext<'_> {
         self.input(self.home_shard(), Input::Request(Token(u64::MAX), request));
     }
 
-    /// Submits a plan's requests to an unpartitioned node. They need not execute in order.
+    /// Submits a plan's requests to an unpartitioned node. Unlike in `submit`, no request waits for the reply to an
+    /// earlier one, so they may execute out of order.
     pub(super) fn request(&mut self, pipeline: &[(Token, ClientRequest)]) {
         for (token, request) in pipeline {
             let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else { return };
@@ -411,7 +414,8 @@ impl HostContext<'_> {
             starts_strong: settings.strong.is_some_and(|strong| strong.starts)
                 || self.home_consistency_flag() == Some(Mode::Strong),
             voters: settings.strong.map_or(VOTERS_DEFAULT, |strong| strong.voters),
-            // A node with peers holds requests at first, until it learns whether the cluster is in strong mode.
+            // If the cluster may be in strong mode, a node with peers holds requests for a while after its start, to
+            // learn the mode.
             hesitates: settings.strong.filter(|_| self.plan.nodes > 1).map(|_| HESITATION),
             // Emits an event for each write that becomes visible. With a layout, only `compare` needs those.
             trace: self.setup.layout.is_none() || self.setup.overlay.is_some(),
@@ -561,8 +565,11 @@ impl HostContext<'_> {
         }
     }
 
-    /// Passes on the replies of a sole, control or data replica, once the journal is durable up to `wait_position`.
-    /// `outcomes` answer tasks, and `replies` answer all other requests.
+    /// Passes on a replica's `outcomes`, which answer tasks, once the journal is durable up to `wait_position`. The
+    /// control shard's outcomes answer proposals of a placement table, and the others go to clients.
+    ///
+    /// `replies` answer all other requests. Without a layout they wait like the outcomes. With a layout, those of a
+    /// data replica are passed on at once, and those of the control shard are dropped.
     fn dispatch_replies(
         &mut self,
         wait_position: usize,
@@ -587,7 +594,7 @@ impl HostContext<'_> {
     }
 }
 
-/// The last dot that a shard has written in its present incarnation.
+/// The last dot that a shard has written under its current origin.
 pub(super) fn last_dot(shard: &Shard) -> Option<Dot> {
     let origin = shard.config().origin;
     Some(Dot { origin, seq: shard.vector().origin(origin)?.last() })

@@ -1,8 +1,8 @@
 //! Mutation tests for the checkers of eventual mode: each test injects one bug and expects a checker to detect it.
 //!
-//! A bug is injected by tampering with a node's messages, by crashing a node without notifying the checkers, or by an
-//! `InjectedBug` switch. The protocol under test is otherwise the production code. Each test finds the first seed of a
-//! scenario at which the expected checker fails with the expected text, and then shows that the same run passes without
+//! A bug is injected by tampering with a node's messages, by losing a node's data without notifying the checkers, or by
+//! an `InjectedBug` switch. The protocol under test is otherwise the production code. Each test tries seeds of a
+//! scenario until the expected checker fails with the expected text, and then shows that the same run passes without
 //! the bug. To reach a later checker, a test mutes the checkers that would fail first.
 //!
 //! `MutationTest::new` takes the name of a scenario, and `assert_detected` the name of a checker:
@@ -50,10 +50,9 @@ const SEEDS_MAX: u64 = 1_000;
 /// A bug to inject, with the run that should expose it.
 struct MutationTest {
     scenario: &'static str,
-    /// Modifies the plan. Most tests leave it unchanged.
     plan: fn(&mut Plan),
-    /// Creates the hook that modifies or drops each message. The hook gets the sender's shard, the receiver and the
-    /// message.
+    /// Creates the hook that modifies or drops each message. The hook gets the sender's shard, the first receiver and
+    /// the message.
     tamper: fn() -> Tamper,
     /// The checkers whose failures are ignored.
     muted: &'static [&'static str],
@@ -167,7 +166,8 @@ fn crash_repeatedly(plan: &mut Plan) {
     }
 }
 
-/// Crashes all nodes at once, after the last write.
+/// Replaces the plan's faults by one crash of all nodes after the last write. Writes are synced before they are
+/// acknowledged, so none may be lost.
 fn crash_all_at_the_end(plan: &mut Plan) {
     plan.settings.durability = Durability::Always;
     plan.acts.retain(|(_, act)| matches!(act, Act::Ask { .. }));
@@ -186,7 +186,7 @@ fn merge_early() -> Tamper {
         if let Message::Delta { chunk, .. } = &mut envelope.message
             && chunk.number == 0
         {
-            // Only a last chunk has the sender's captured state.
+            // A chunk is the last one if it has `captured`.
             chunk.captured.get_or_insert_with(|| Captured {
                 vector: shard.vector().clone(),
                 lamport: shard.lamport(),
@@ -285,6 +285,7 @@ fn a_forged_value_in_a_store_is_noticed() {
     mutation.assert_detected("invented", "shows \"forged\"");
 }
 
+/// Messages carry only the first cell of each multi-key write.
 #[test]
 fn a_partial_write_is_noticed() {
     let split = || change_writes(|_, write| write.cells.truncate(1));
@@ -317,6 +318,7 @@ fn an_unreported_conflict_is_noticed() {
     MutationTest::new("hot-key", mark_all_seen).assert_detected("conflict", "does not say");
 }
 
+/// Rounds open with a wrong fingerprint. A peer with an equal vector then reports corruption.
 #[test]
 fn a_wrong_fingerprint_is_noticed() {
     let clear_fingerprints = || -> Tamper {
@@ -369,6 +371,7 @@ fn traffic_after_convergence_is_noticed() {
     MutationTest::new("calm", falsify_digests).assert_detected("quiet", "while idle");
 }
 
+/// All pushes and deltas are dropped, so no write leaves its node.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_cluster_that_never_agrees_is_noticed() {
@@ -380,6 +383,7 @@ fn a_cluster_that_never_agrees_is_noticed() {
     MutationTest::new("calm", drop_writes).assert_detected("same", "after the faults have ended");
 }
 
+/// A node restarts empty, and the checkers are not notified of its crash. To them, its vector has lost dots.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_vector_that_shrinks_is_noticed() {
@@ -390,6 +394,7 @@ fn a_vector_that_shrinks_is_noticed() {
     mutation.assert_detected("vector", "no longer claims");
 }
 
+/// A node restarts empty under its previous origin, and so numbers its writes from 1 again.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_dot_that_is_used_twice_is_noticed() {
@@ -413,6 +418,7 @@ fn a_stamp_that_goes_back_is_noticed() {
     mutation.muting(&["vector"]).assert_detected("order", "after");
 }
 
+/// A node restarts empty and has lost a delete. It then gets the deleted value from a peer that lacks the delete.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_deletion_that_is_undone_is_noticed() {
@@ -484,7 +490,7 @@ const ALL_BUT_RESURRECTION: &[&str] = &[
     "collected",
 ];
 
-/// Returns a bug in tombstone collection or in the purging of expired keys.
+/// Returns a test for a bug in tombstone collection or in the purging of expired keys.
 fn collection_bug(scenario: &'static str, injected_bug: InjectedBug) -> MutationTest {
     MutationTest { injected_bug, ..MutationTest::new(scenario, no_tampering) }
 }
@@ -501,9 +507,11 @@ fn a_tombstone_collected_too_early_is_noticed() {
     }
 }
 
-/// Replaces the plan by a script. A write travels over a slow link to a *relay*, a peer that forwards pushes to the
-/// other nodes, and its writer crashes. Meanwhile a delete with a greater stamp spreads and is collected. The writer's
-/// next incarnation collects it too, and the relay does not learn of that incarnation.
+/// Replaces the plan by a script in which a write arrives after the delete that supersedes it has been collected.
+///
+/// The write travels for 2 s over a slow link to a *relay*, a peer that forwards pushes to the other nodes, and its
+/// writer crashes. Meanwhile a delete with a greater stamp spreads and is collected. The writer's next incarnation
+/// collects it too, and the relay does not learn of that incarnation.
 fn delay_write_to_relay(plan: &mut Plan) {
     const WRITER: usize = 0;
     const RELAY: usize = 1;
@@ -532,6 +540,7 @@ fn delay_write_to_relay(plan: &mut Plan) {
         (at(12_000), cut(vec![RELAY, 2, 3], vec![WRITER])),
         (at(12_000), cut(vec![WRITER], other_nodes())),
         (at(12_100), ask(WRITER, vec![set("late")])),
+        // The two writes raise node 3's Lamport counter, so that its delete wins against the slow write.
         (
             at(12_101),
             ask(3, vec![set("once"), set("more"), ClientRequest::Delete(vec![b"k".to_vec()])]),
@@ -554,8 +563,9 @@ fn relaying_a_superseded_write_is_noticed() {
     mutation.assert_detected("order", "has come back after its deletion");
 }
 
-/// A member may have lost data that its earlier incarnation reported. If that report still counts, the member's vector
-/// comes to contain a delete that it never received.
+/// A member reports that it holds a delete, and then loses the delete in a crash. If the others still count that
+/// report, they collect the tombstone. The member's vector then comes to contain the delete, although no peer can send
+/// it the tombstone.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn trusting_an_earlier_incarnations_report_is_noticed() {
@@ -563,7 +573,8 @@ fn trusting_an_earlier_incarnations_report_is_noticed() {
     MutationTest { plan: crash_repeatedly, ..mutation }.assert_detected("vector", "claims");
 }
 
-/// A write that a member sent before it had the delete is still in flight while the others collect the tombstone.
+/// A member sends a write before it has the delete that supersedes it. With this bug, the others collect the tombstone
+/// while that write is still in flight.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn collecting_without_all_reported_writes_is_noticed() {

@@ -1,10 +1,10 @@
 //! The simulated network: links, connections and retransmission.
 //!
-//! A *link* is one direction between two nodes. The plan's link profile decides whether each packet is delayed or
-//! dropped ([`LinkState::fate`], the same function that real nodes' emulated sockets use), and the plan's actions can
-//! cut the link. A *connection* uses both links of a pair. A cut that outlasts the detection time closes it, as QUIC's
-//! idle timeout does, and the nodes reconnect once both directions work. Until either node notices a cut, messages are
-//! lost or retransmitted; see [`Delivery`].
+//! In this file, a *link* is one direction between two nodes. The plan's link profile decides whether each packet is
+//! delayed or dropped ([`LinkState::fate`], the same function that real nodes' emulated sockets use), and the plan's
+//! acts can cut the link. A *connection* uses both links of a pair. A cut that outlasts `Plan::detection` closes it, as
+//! QUIC's idle timeout does, and the nodes reconnect once both directions work. While the connection lasts, messages on
+//! a cut link are lost or retransmitted; see [`Delivery`].
 //!
 //! Invariant: as with a real transport, a message reaches only the incarnation of its receiver that it was sent to.
 
@@ -24,8 +24,8 @@ use crate::protocol::time::Time;
 /// The message bytes that fit into one packet: the payload of QUIC's smallest datagram.
 const PACKET_BYTES: usize = 1_200;
 
-/// The cap on the retransmission backoff. Real nodes probe a silent link this often, and retransmit when a probe is
-/// answered.
+/// The cap on the retransmission backoff, unless the link's first timeout is longer. Real nodes probe a silent link
+/// this often, and retransmit when a probe is answered.
 const RESEND_MAX: Duration = Duration::from_millis(100);
 
 /// The minimum that QUIC adds to a probe timeout for round-trip variance.
@@ -41,9 +41,9 @@ const SWEEP_THRESHOLD_MIN: usize = 64;
 /// The result of sending a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sending {
-    /// It arrives at the first time. If the link duplicates it, the copy arrives at the second.
+    /// The message arrives at the first of these times. If the link duplicates it, the copy arrives at the second.
     Arrives(Time, Option<Time>),
-    /// Some packets were lost and will be sent again.
+    /// The message waits for lost packets to be sent again: its own, or those of an earlier message on its stream.
     Delayed,
     /// It never arrives.
     Lost(DropReason),
@@ -158,8 +158,8 @@ impl Network {
         self.readings.get_mut(node).map(std::mem::take).unwrap_or_default()
     }
 
-    /// Connects all pairs, with connection number 1. This is used only for links that are equal and steady, so it also
-    /// turns off their measurement.
+    /// Connects all pairs, with connection number 1. This is used only if all links have the same latency, and it also
+    /// turns off their transport statistics (`readings`).
     pub(super) fn connect_all(&mut self) {
         self.readings.clear();
         self.pairs.fill(Pair { connection: 1, connected: true, stuck_since: None });
@@ -196,7 +196,8 @@ impl Network {
         self.cut.fill(false);
     }
 
-    /// Ends all cuts, extra delays, packet loss, duplication and reordering.
+    /// Ends all cuts, extra delays, packet loss, duplication and reordering. With a profile, all links become like its
+    /// default link.
     pub(super) fn end_faults(&mut self) {
         self.heal();
         self.delays.fill(Duration::ZERO);
@@ -235,7 +236,7 @@ impl Network {
         now.since(if now < self.timeline_start { Time::START } else { self.timeline_start })
     }
 
-    /// Whether nothing passes between two nodes in one direction or both.
+    /// Whether the plan or the profile has cut at least one direction between two nodes.
     pub(super) fn is_cut(&mut self, now: Time, one: usize, other: usize) -> bool {
         let is_cut_by_plan =
             self.cut[self.link_index(one, other)] || self.cut[self.link_index(other, one)];

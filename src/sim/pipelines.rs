@@ -1,13 +1,14 @@
 //! Clients that pipeline commands on a few keys in strong mode, and the checkers `order` and `lost-update`.
 //!
-//! Strong mode answers a read by a quorum query, or through the log if it is a script, a `PTTL`, or of a key that is
-//! about to expire. Reads on these two paths must not overtake each other. The clients mix both kinds, and start in
-//! bursts, so that they race each other.
+//! Strong mode answers a read by a quorum query, or else through the log: for example a script, a `PTTL`, or a read of
+//! a key that is about to expire. Within a pipeline, reads on these two paths must not overtake each other. The clients
+//! mix both kinds, and start in bursts, so that they race each other.
 //!
 //! - `order`: `COUNT` and `BALANCE` only increase, so no reply of a pipeline may show a lower value than an earlier
 //!   one.
-//! - `lost-update`: `BALANCE` is incremented only by `WATCH`, `GET` and a transaction, so no two such transactions may
-//!   store the same value.
+//! - `lost-update`: a client increments `BALANCE` by sending `WATCH` and `GET`, and then a transaction that stores the
+//!   value plus one. So no two committed transactions may store the same value. That could happen if the `GET` overtook
+//!   the `WATCH`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,7 +34,7 @@ const CLIENTS_PER_BURST: usize = 3;
 const PIPELINES_PER_CLIENT: usize = 4;
 
 /// The first of these clients' tokens, which pair replies with requests. It is above the tokens of plans and of final
-/// checks, and below those of `streams`.
+/// checks, and below those of `guarantees` and `streams`.
 const TOKEN_BASE: u64 = 3 << 59;
 
 /// The clients, and all requests that they have sent.
@@ -69,17 +70,17 @@ struct Request {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Get(&'static str),
-    /// `MGET` of the key and the session.
+    /// `MGET` of the key and `SESSION`.
     GetWithSession(&'static str),
     /// Increments `COUNT`.
     Increment,
-    /// `PTTL` of the session.
+    /// `PTTL` of `SESSION`.
     Ttl,
-    /// Sets the session's TTL in milliseconds.
+    /// Writes `SESSION` with this TTL in milliseconds.
     Renew(u32),
-    /// Watches the balance and the session.
+    /// Watches `BALANCE` and `SESSION`.
     Watch,
-    /// A watched transaction that sets the balance.
+    /// A watched transaction that sets `BALANCE`.
     Store(i64),
 }
 
@@ -229,10 +230,10 @@ impl Kind {
     }
 }
 
-/// A random pipeline. A client's first one renews the session.
+/// Returns a random pipeline. A client's first one gives `SESSION` a new TTL.
 fn random_pipeline(rng: &mut fastrand::Rng, is_first: bool) -> Vec<Kind> {
     if is_first {
-        // The session expires soon, within about a second, or not during the run.
+        // `SESSION` expires soon, within about a second, or not during the run.
         let ttl = [100, 900, 900, 3_600_000][rng.usize(..4)];
         return vec![Kind::Renew(ttl), Kind::Increment, Kind::Get(COUNT)];
     } else if rng.bool() {
@@ -241,7 +242,7 @@ fn random_pipeline(rng: &mut fastrand::Rng, is_first: bool) -> Vec<Kind> {
     let length = rng.usize(2..7);
     let kind = |_| {
         let key = [BALANCE, COUNT][rng.usize(..2)];
-        // Half of the commands are plain reads, and a quarter also read the session.
+        // Half of the commands are plain reads, and a quarter also read `SESSION`.
         match rng.u8(..8) {
             0 => Kind::Ttl,
             1 => Kind::Increment,

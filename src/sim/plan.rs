@@ -35,13 +35,14 @@ pub struct Plan {
     pub wires: Wires,
     /// Whether lost packets are retransmitted.
     pub delivery: Delivery,
-    /// How long a link must be cut before its connection times out.
+    /// How long a link must be cut, or one of its ends paused, before its connection times out.
     pub detection: Duration,
-    /// Whether messages are encoded and decoded. Otherwise only their size is measured, which is faster.
+    /// Whether receivers decode each replication message from its encoding. Otherwise they get a clone, which is
+    /// faster, and the encoding only gives the message's size. A message with large values is always decoded.
     pub encode: bool,
     /// How long the cluster runs before time zero of `acts` and `faults_end`. Nothing is cut until then.
     pub warm_up: Duration,
-    /// The acts with their times, in time order.
+    /// The acts with their times. Acts with equal times run in the order of this list.
     pub acts: Vec<(Duration, Act)>,
     /// The fault triggers: acts that are started by a step of a mode switch rather than by time.
     pub turns: Vec<Turn>,
@@ -131,7 +132,7 @@ pub enum Act {
         /// Whether the opposite direction keeps working.
         one_way: bool,
     },
-    /// All cuts end.
+    /// Ends the cuts of all earlier `Cut` acts. Those of the link profile continue.
     Heal,
     /// Freezes a node. Its inputs queue up until it resumes.
     Pause(usize),
@@ -174,7 +175,7 @@ pub enum Act {
         value: Vec<u8>,
     },
     /// Ends all faults: links stop dropping, duplicating and reordering, cuts heal, paused nodes resume, stopped ones
-    /// start, and slow disks become fast.
+    /// start unless they are gone for good, and slow disks become fast.
     FaultsEnd,
 }
 
@@ -366,8 +367,8 @@ pub struct Turn {
 }
 
 impl Plan {
-    /// Adds two absences, each longer than a request's timeout, in which a random node is paused or cut off. Another
-    /// node may be paused meanwhile. The faults end 3 s after the second absence.
+    /// Adds two absences, each longer than a request's timeout, in which a random node is paused or cut off. One
+    /// absence in three begins with a further pause of a random node. The faults end 3 s after the second absence.
     pub(super) fn add_long_absences(&mut self, rng: &mut fastrand::Rng) {
         let (mut at, millis) = (Duration::ZERO, Duration::from_millis);
         for _ in 0..2 {
@@ -428,7 +429,7 @@ pub enum Whom {
     Driver,
     /// The member with which the driver exchanges the triggering message.
     Member,
-    /// The primary, as the driver knows it.
+    /// The primary, as the driver knows it. If the driver knows of none, the driver itself.
     Primary,
 }
 

@@ -63,7 +63,7 @@ impl Orphans {
         let mut orphans = Self::default();
         let all = shards.flat_map(|shard| shard.orphans().map(move |orphan| (shard, orphan)));
         for (shard, orphan) in all {
-            // Up to wire level 23 any late write may become an orphan.
+            // Before wire level 24, which merges late writes through the log, any late write may become an orphan.
             let is_old_level = shard.state().level().get() <= LEVEL_23;
             // A strong write becomes an orphan only if its log was lost.
             let is_from_lost_log = orphan.stamp.epoch.is_strong();
@@ -74,8 +74,9 @@ impl Orphans {
             if !is_justified {
                 continue;
             }
-            // `seen` lists the versions that the orphan overwrote. Those that this replica has never merged, neither
-            // under a current origin nor under a folded one, are lost with the orphan.
+            // `seen` lists the versions that the orphan overwrote. If this replica has never merged one of them, that
+            // version is lost with the orphan. The vector has no entry for an origin that a fold has dropped, so also
+            // ask the fold.
             let is_lost =
                 |dot: &Dot| !shard.vector().contains(*dot) && !shard.state().fold_holds(*dot);
             for dot in orphan.cell.seen.iter().filter(is_lost).chain([orphan.dot]) {

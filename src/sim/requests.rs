@@ -164,7 +164,7 @@ impl Command {
     }
 
     /// Prepares the command in a random form: plain, script or transaction. Returns `None` if it is invalid or names no
-    /// key.
+    /// key, except for the commands that are never wrapped.
     pub(super) fn prepare(&self, setup: &Setup, rng: &mut fastrand::Rng) -> Option<Prepared> {
         let mut plain = self.plain();
         plain.context.decides_locally = setup.decides_locally;
@@ -193,7 +193,8 @@ impl Command {
                 Prepared { calls: vec![call], script: Some(script), ..plain }
             }
             Some(1) => {
-                // The leading `EXISTS` makes it a transaction of at least two commands.
+                // `Prepared::task` treats a single command as a plain one, so add an `EXISTS` to make this a
+                // transaction.
                 let mut calls = vec![OwnedArguments::from_iter([&b"EXISTS"[..], keys[0]])];
                 if self.name() == b"MSET" {
                     calls.extend(Self::split_mset(&arguments));
@@ -293,7 +294,7 @@ impl ReplyFormat {
             Answer::Misread(text) => ClientReply::from_error_text(&String::from_utf8_lossy(text)),
             answer => ClientReply::Answer(answer.clone(), written),
         };
-        // Only these answers have a form as a plain write's reply.
+        // `Reply::of_write` can express only these answers. Any other, such as an error text, stays as it is.
         let is_write_reply = match &answer {
             Answer::Refused(_) | Answer::Integer(0) => true,
             Answer::Ok | Answer::Integer(_) => written.is_some(),

@@ -46,8 +46,7 @@ pub(crate) struct RigOptions {
     pub(crate) restarts: bool,
     /// `--conditional-writes local`.
     pub(crate) decides_locally: bool,
-    /// Whether every fourth read is sent as if it followed writes of the same client, which sends it through the log in
-    /// strong mode.
+    /// See `Setup::orders_some_reads`.
     pub(crate) orders_some_reads: bool,
 }
 
@@ -146,14 +145,14 @@ impl Rig {
         self.world.tally().kinds().chain([("route", self.world.routed)])
     }
 
-    /// Starts the link profile's timeline, from which its partitions count. Node `first` takes the place of node 0 in
-    /// the profile.
+    /// Starts the link profile's timeline, from which its partitions count. `profile_node_zero` swaps places with node
+    /// 0 in the profile.
     pub(crate) fn begin(&mut self, first: usize) {
         self.world.begin_profile(first);
     }
 
-    /// Performs the next event that is due by `end`, and returns its node. If there is none, advances to `end` and
-    /// returns `None`.
+    /// Performs the next event that is due by `end`, and returns its node, or 0 if it concerns no single node. If no
+    /// event is due, advances to `end` and returns `None`.
     pub(crate) fn step(&mut self, end: Time) -> Option<usize> {
         let event = self.world.next_event(end)?;
         let node = event.node().unwrap_or_default();

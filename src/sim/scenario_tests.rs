@@ -1,4 +1,5 @@
-//! Runs every scenario once at each wire level that it supports, under all checkers. `tests/sweeps` runs more seeds.
+//! Runs each scenario, except those of `absence`, under all checkers: once at the wire level of this build and once at
+//! that of the previous release. Those of `scenario` also run at the oldest level. `tests/sweeps` runs more seeds.
 
 use crate::sim::story::Story;
 use crate::sim::trial::{self, Verdict};

@@ -137,7 +137,8 @@ pub(super) struct StreamKey {
     pub(super) from: u32,
     pub(super) to: u32,
     pub(super) connection: u32,
-    /// The gossip round that the stream belongs to. `None` is the stream of pushes.
+    /// The gossip round that the stream belongs to. `None` is the stream of pushes, and the id `u64::MAX` that of
+    /// votes.
     pub(super) round: Option<RoundId>,
 }
 

@@ -1,8 +1,8 @@
 //! The settings of a simulated run that the public [`Plan`] cannot gain fields for: the shard layout, the wire level,
 //! wrong clocks, link delays and injected bugs.
 //!
-//! A measurement uses `Setup::plain`. A *trial*, which is a run under the checkers, uses `Setup::trial`, which varies
-//! these settings with the seed.
+//! `Setup::plain` adds nothing to a plan, and is the base of all other setups. `Setup::trial` varies these settings
+//! with the seed, for a *trial* (a run under the checkers) of an unpartitioned cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(super) struct Setup {
     pub(super) layout: Option<Layout>,
     /// A placement that never changes. Nodes then have no control shard.
     pub(super) fixed_table: Option<Arc<StoredTable>>,
-    /// How many nodes start at the beginning. The others start only at an `Act::Restart`.
+    /// How many nodes start at the beginning. The others start later, for example at an `Act::Restart`.
     pub(super) initial_members: usize,
     /// If set, the nodes begin with all links open, without handshakes, and with this round trip. Only for nodes
     /// without a roster.
@@ -60,34 +60,36 @@ pub(super) struct Setup {
     pub(super) level: u8,
     /// Whether nodes go through start-up and negotiate the level, as servers do. Otherwise they begin at `level`.
     pub(super) has_startup: bool,
-    /// How often nodes look for origins to fold.
+    /// How often nodes look for origins to fold. With `None` they begin no fold.
     pub(super) fold_interval: Option<Duration>,
     /// `--backlog-size`.
     pub(super) backlog_size: Option<usize>,
     /// `--conditional-writes local`.
     pub(super) decides_locally: bool,
-    /// Whether every fourth read is sent as if it followed writes of the same client, which sends it through the log in
-    /// strong mode.
+    /// Whether some reads are sent as if they followed writes of the same client, which sends them through the log in
+    /// strong mode. This affects reads whose token is a multiple of 4, if they are submitted on their own to an
+    /// unpartitioned node.
     pub(super) orders_some_reads: bool,
     /// Whether some commands are sent as scripts and transactions.
     pub(super) varies_forms: bool,
-    /// Whether every request runs in strong mode.
+    /// Whether the checkers and their clients may assume that every request runs in strong mode.
     pub(super) is_always_strong: bool,
     /// The kind of clock from which writes get their stamps.
     pub(super) clock: Clock,
     /// A node with a wrong wall clock, and its offset in milliseconds. A positive offset is ahead.
     pub(super) wrong_clock: Option<(usize, i64)>,
-    /// The node that is a virtual machine. While it is paused, its wall clock and its monotonic clock stand still, and
-    /// both stay behind afterwards.
+    /// The node that is a virtual machine. While it is paused, its wall clock and its monotonic clock stand still.
+    /// After a pause of at least `CLOCK_STOP_MIN`, both stay behind by that time.
     pub(super) virtual_machine: Option<usize>,
     /// Changes of a node's extra link delay, as (time, node, delay). They last until the faults end.
     pub(super) delays: Vec<(Duration, usize, Duration)>,
     /// The gossip overlay of `quorumor compare`. If it is set, data shards also emit an event for each write that
     /// becomes visible.
     pub(super) overlay: Option<Overlay>,
-    /// The longest that a sync takes.
+    /// The longest duration of a sync that something waits for, on a disk that is not slow. The periodic sync takes up
+    /// to `SYNC_INTERVAL` instead.
     pub(super) sync_time_max: Duration,
-    /// A bug that is injected into the simulated hosts, as opposed to the protocol.
+    /// A bug that is injected into the simulator's own hosts or clients, as opposed to the protocol.
     pub(super) defect: Option<Defect>,
     /// A bug that is injected into the protocol code of all shards.
     #[cfg(test)]
@@ -102,13 +104,13 @@ pub(super) struct Setup {
 
 impl Setup {
     /// Returns what a node's transfers know about a link. A profile that emulates nothing stands for links within one
-    /// machine.
+    /// machine, and those do not count as direct.
     pub(super) fn link(&self, wires: &Wires, round_trip: Duration) -> LinkProperties {
         let is_loopback = matches!(wires, Wires::Profile(it) if it.is_transparent());
         LinkProperties { round_trip, level: self.level, is_direct: !is_loopback }
     }
 
-    /// Returns the setup for a measurement, which adds no variation to the plan.
+    /// Returns a setup that adds no variation to the plan.
     pub(super) fn plain(plan: &Plan) -> Self {
         Self {
             layout: None,
@@ -157,7 +159,7 @@ impl Setup {
         setup
     }
 
-    /// For two seeds in five, adds an extra delay to the links of random nodes, two to five times.
+    /// For two seeds in five, adds two to five changes to `delays`, each for a random node.
     pub(super) fn draw_delays(&mut self, plan: &Plan) {
         let mut rng = fastrand::Rng::with_seed(!plan.seed);
         let changes = if plan.seed % 5 < 3 { 0 } else { rng.usize(2..=5) };
@@ -169,9 +171,11 @@ impl Setup {
         }
     }
 
-    /// In a cluster that is always strong, chooses at most one node whose clock is unreliable. For 3 seeds in 8, from
-    /// wire level 29, the first node that the plan pauses is a virtual machine. For odd seeds, that node or else a
-    /// random one has a wrong wall clock, which is slow twice as often as fast.
+    /// In a cluster that is always strong, chooses at most one node whose clock is unreliable.
+    ///
+    /// For 3 seeds in 8, the first node that the plan pauses is a virtual machine. That needs wire level 29, from which
+    /// voters notice that their clocks have stood still. For odd seeds, that node or else a random one has a wrong wall
+    /// clock, which is slow twice as often as fast.
     pub(super) fn draw_wrong_clock(&mut self, plan: &Plan) {
         let mut rng = fastrand::Rng::with_seed(plan.seed);
         let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));
@@ -191,7 +195,8 @@ impl Setup {
         self.virtual_machine == Some(node) && lag < CLOCK_LAG_MAX
     }
 
-    /// Returns the true wall-clock time. It starts late enough that a slow clock is still past 1970.
+    /// Returns the true wall-clock time. If `wrong_clock` is set, it starts at the largest error instead of 0, so that
+    /// a slow clock does not fall below 0.
     pub(super) fn true_wall(&self, now: Time) -> WallTime {
         let head_start = self.wrong_clock.map_or(0, |_| CLOCK_ERROR_MILLISECONDS_MAX);
         WallTime(wall_at(now).0.saturating_add_signed(head_start))

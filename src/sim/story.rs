@@ -1,8 +1,8 @@
 //! A `Story` is the readable trace of a simulated run, which `quorumor simulate --trace` prints.
 //!
 //! Each event has one line that starts with its virtual time, and its effects are indented below. Nodes are called
-//! `n1`, `n2`, …, and the origin of a node's second incarnation is `n2/2`. Of a gossip round that finds no difference
-//! only the opening message is shown, because such rounds are nearly all events.
+//! `n1`, `n2`, …, and the origin of a node's second incarnation is `n2/2`. A wake-up that sends no message and emits no
+//! protocol event is left out.
 //!
 //! A `Happening` is an event of the simulation, and an `Act` is a fault or command from the run's plan. The `describe`
 //! functions give the plain meaning of each variant.
@@ -231,7 +231,7 @@ impl Story {
             }
             Message::Delta { chunk, digest, .. } => {
                 let digest = if digest.is_some() { ", with a digest" } else { "" };
-                // Only a delta's last chunk has the sender's captured state.
+                // Only a delta's last chunk has `captured`.
                 let last = if chunk.captured.is_some() { ", the last" } else { "" };
                 let writes = self.describe_writes(&chunk.writes);
                 format!("part {} of a delta{last}: {writes}{digest}", chunk.number + 1)

@@ -55,7 +55,7 @@ const FINAL_TOKEN_BASE: u64 = 1 << 60;
 /// The key that every node writes in the end.
 const FINAL_KEY: &str = "last";
 
-/// The limit on the steps of the search for a linearization of the whole history.
+/// The limit on the steps of the search for a linearization, for each key of a cluster that is always strong.
 const SEARCH_BUDGET: Budget = Budget { steps: 100_000 };
 
 /// What the checks have observed so far. They are implemented on `Trial`, which also has the world.
@@ -76,8 +76,8 @@ pub(super) struct StrongChecker {
 
 impl StrongChecker {
     pub(super) fn new(world: &World) -> Self {
-        // A cluster that starts strong has not switched, so leave out epoch 0, from which `count` would derive a
-        // switch.
+        // `count` reports a switch for each two consecutive epochs. A cluster that starts strong enters its first
+        // strong epoch without a switch, so leave out epoch 0 for it.
         let starts_strong = world.plan().settings.strong.is_some_and(|strong| strong.starts);
         let epochs = if starts_strong { BTreeSet::new() } else { BTreeSet::from([0]) };
         Self { epochs, ..Self::default() }
@@ -108,8 +108,8 @@ impl TrialChecker for StrongChecker {
         }
         trial.send_final_requests()?;
         trial.check_history()?;
-        // A sole voter that has just restarted looks converged before it has applied its log again and its peers have
-        // the result. So wait for the stream before failing.
+        // A sole voter that has just restarted may still have to apply its log again and spread the results. Until then
+        // the cluster looks converged, but the stream lacks entries. So wait for the stream before failing.
         trial.wait_for(TIMEOUT, CONVERGENCE_POLL_INTERVAL, |it| it.check_stream().is_ok())?;
         trial.check_stream()
     }
@@ -168,7 +168,8 @@ impl TrialChecker for StrongChecker {
     }
 
     fn count(&self, verdict: &mut Verdict) {
-        // An aborted switch skips an epoch, and does not count.
+        // Count the epochs that directly follow another. An aborted switch skips its strong epoch, as from 0 to 2, so
+        // it does not count.
         let follows_previous =
             |epoch: &&u32| epoch.checked_sub(1).is_some_and(|it| self.epochs.contains(&it));
         verdict.switches = self.epochs.iter().filter(follows_previous).count();
@@ -225,8 +226,8 @@ impl Trial<'_, StrongChecker> {
             return Ok(());
         };
         let node = Some(record.operation.client);
-        // A cluster that is always strong has its whole history checked at the end. It only must not act as if it were
-        // in eventual mode.
+        // A cluster that is always strong has its whole history checked at the end. Here, only check that it never
+        // refuses a command as eventual mode would.
         if self.world.setup.is_always_strong {
             return match reply {
                 ClientReply::NeedsStrong => {
@@ -261,17 +262,19 @@ impl Trial<'_, StrongChecker> {
         if writes.is_empty() || shard.is_filling() {
             return true;
         }
-        // A held read is answered in the same step as writes that may follow it, so only immediate answers can be
-        // compared with the node's state.
+        // A read that had to wait is answered in the same step as other waiting requests, which may include later
+        // writes. The node's state after the step is then newer than what the read saw. So only an immediate answer is
+        // compared with that state.
         let is_immediate = sent_at == self.world.now();
         let status = shard.strong_status();
         let is_in_newest_epoch = checker.epochs.last().is_none_or(|newest| *newest == status.epoch);
-        // A node writes in an epoch only once it holds all writes of earlier strong epochs.
+        // A node serves from its own copy only once it has all writes of earlier strong epochs, so it must reflect
+        // those.
         let is_earlier_strong_write =
             |stamp: Stamp| stamp.epoch.is_strong() && stamp.epoch.0 < status.epoch;
         let orphans = self.orphans();
-        // Whether a write may be a late write that the reader cannot see yet. The writer itself sees its late writes,
-        // except up to wire level 23.
+        // Whether a write may be a late write that the reader cannot see yet. From wire level 24, which merges late
+        // writes through the log, a node always sees its own late writes.
         let may_be_late = |write: &Record| {
             let writer = write.operation.client;
             checker.excluded_members.contains(&writer)

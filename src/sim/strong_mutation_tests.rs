@@ -1,8 +1,8 @@
 //! Mutation tests for the checkers of strong mode: each test injects one bug and expects a checker to catch it.
 //!
-//! The bugs break the rules that strong mode depends on: a read queries a majority, a write is acknowledged only once
-//! it is decided, a voter acknowledges only durable records, and no node continues without a majority. The last rule is
-//! why f+1 nodes do not suffice: if they fail in turn, each continues without the other's writes.
+//! Most bugs break a rule that strong mode depends on, such as these: a read queries a majority, a write is
+//! acknowledged only once it is decided, a voter acknowledges only durable records, and no node continues without a
+//! majority.
 
 use super::defect::Defect;
 use super::scenario::Scenario;

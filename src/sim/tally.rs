@@ -1,9 +1,10 @@
 //! Counts the messages and bytes that simulated nodes send.
 //!
 //! A message counts once per receiver, whether or not it arrives. Its size is that of its encoding, without transport
-//! overhead.
+//! overhead. A message with large values counts with the size of its offer, and the values count under `transfer`.
 
-/// The names that `Message::kind` returns, and `transfer` for the frames that carry large values.
+/// The names that `Message::kind` returns, except `publish`. `transfer` stands for the other frames of large-value
+/// transfers.
 const KINDS: [&str; 13] = [
     "push", "open", "digest", "delta", "credit", "decline", "ask", "answer", "members", "greet",
     "report", "strong", "transfer",

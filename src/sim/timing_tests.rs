@@ -1,9 +1,9 @@
 //! Scripted tests of strong mode, unpartitioned and partitioned: wrong and stopped clocks, hung disks, and reply times.
 //!
-//! Keys expire by the time that a majority of the voters' clocks has reached, so voters read each other's clocks when a
-//! command sets a TTL. A wrong clock is *outvoted* if the majority's clocks overrule it. A *lock* is a key set with
-//! `SET NX PX`, and it must never expire before its TTL in true time. A write whose outcome is in doubt gets the reply
-//! `UNKNOWN`.
+//! Keys expire by the time that a majority of the voters' clocks has reached. A TTL that counted from a lagging clock
+//! would end early, so a voter reads the other voters' clocks when a command sets one. A wrong clock is *outvoted* if
+//! the majority's clocks overrule it. A *lock* is a key set with `SET NX PX`, and it must never expire before its TTL
+//! in true time. A write whose outcome is in doubt gets the reply `UNKNOWN`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const HOUR_MILLISECONDS: i64 = 3_600_000;
 /// The TTL of the locks whose lifetime is measured.
 const LOCK_TTL: Duration = Duration::from_secs(2);
 
-/// The time within which a client with redis-py's default timeout needs its reply, less a margin.
+/// The time within which a write must be answered. With its default timeout, redis-py gives up 200 ms later.
 const REPLY_TIME_MAX: Duration = Duration::from_millis(4_800);
 
 /// A cluster in strong mode, with one node more than it has voters.
@@ -76,8 +76,8 @@ impl TimingCluster {
             has_startup: true,
             orders_some_reads: false,
             sync_time_max: MS / 2,
-            // A clock error of 0 leaves all clocks right. It makes the true time start late, so that a test can change
-            // the error without a jump of the other clocks.
+            // An error of 0 leaves all clocks right. But `Setup::true_wall` adds 20 s whenever `wrong_clock` is set.
+            // Setting it from the start lets a test change the error later, without a jump of the other clocks.
             wrong_clock: Some((0, 0)),
             ..Setup::plain(&plan)
         };
@@ -220,7 +220,8 @@ fn cases(voter_count: usize) -> impl Iterator<Item = (bool, usize)> {
     [false, true].into_iter().flat_map(with_each_voter)
 }
 
-/// The read must also be final: no write that timed out may take effect after it.
+/// A voter's syncs stop completing, and a client there keeps writing. A read at that voter must then succeed within a
+/// second. Its value must also be final: after the disk has recovered, no write that timed out may take effect.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_voter_with_a_hung_disk_serves_reads_after_a_write_has_timed_out() {
@@ -245,8 +246,9 @@ fn a_voter_with_a_hung_disk_serves_reads_after_a_write_has_timed_out() {
     }
 }
 
-/// One voter's clock is an hour fast, from the start or after a jump while the cluster is idle. No command has made the
-/// voters read their clocks before another voter goes down.
+/// One voter's clock is an hour fast, from the start or after a jump while the cluster is idle. Then another voter goes
+/// down, and locks must still last exactly their TTL. No command has set a TTL before, so the voters must have noticed
+/// the fast clock by themselves.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
@@ -281,9 +283,10 @@ fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
     }
 }
 
-/// Two voters are left, and one has an outvoted fast clock. That clock is corrected, and the other voter's then falls
-/// behind by the same amount. The offset between the two is then as before, and only its change in between reveals that
-/// the other clock is now the wrong one.
+/// The clock of `fast` is 10 s ahead and is outvoted. Then the third voter goes down, and that clock is corrected.
+/// Later a pause leaves the clock of `slow` 10 s behind, so `fast` is again 10 s ahead of it. `slow` has seen the
+/// offset change in between, and must no longer assume that `fast` is the wrong one. Otherwise it would grant a short
+/// lock.
 #[test]
 fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
     let mut cluster = TimingCluster::new(false);
@@ -304,8 +307,9 @@ fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
     assert!(lasts_full_ttl(cluster.measure_lifetime(fast, "lock", sent_at)));
 }
 
-/// After the pause, the first lock may be refused or end in `UNKNOWN`, but must never expire early if it is granted.
-/// Later locks are granted.
+/// A voter's virtual machine is paused, which leaves its clocks behind, and then it gets a request for a lock. In some
+/// cases `down_count` other voters are down, so that it is part of a bare majority. That first lock may be refused or
+/// end in `UNKNOWN`, but must not expire early if it is granted. A later lock must be granted.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_paused_machine_grants_no_short_lock() {
@@ -338,7 +342,8 @@ fn a_paused_machine_grants_no_short_lock() {
     }
 }
 
-/// Whichever voter gets the request first, a second voter that answers its retry must not grant a short lock.
+/// Each voter in turn is paused, and then the non-voter forwards a request for a lock. If the paused voter gets it, the
+/// TTL starts too early. Neither that voter nor another one that answers a retry may then grant the lock.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forwarded_lock_is_not_short_after_a_pause() {
@@ -352,13 +357,15 @@ fn a_forwarded_lock_is_not_short_after_a_pause() {
     }
 }
 
+/// Five commands reach a voter right after a pause of its virtual machine. The two that set a TTL end in `UNKNOWN`,
+/// because their TTLs started from the lagging clock.
 #[test]
 fn only_a_write_that_sets_a_ttl_fails_after_a_pause() {
     let mut cluster = TimingCluster::new(false);
     let node = cluster.voters[0];
     cluster.refresh_clock_readings();
     cluster.pause_machine(node, 1_200 * MS);
-    // The `SET … NX` finds its key present, so it sets no TTL.
+    // `refresh_clock_readings` has created `session`, so the `SET … NX` changes nothing and sets no TTL.
     let lines = ["SET a 1 EX 9", "SET b 1", "SET session 2 NX EX 9", "TTL session", "EXPIRE b 9"];
     let tokens = lines.map(|line| cluster.send(node, line));
     let is_unknown =
@@ -390,8 +397,8 @@ fn a_forwarded_lock_survives_its_voter() {
     }
 }
 
-/// Compares this build with wire level 28 (release 0.9.0), where a voter does not read the other voters' clocks along
-/// with a proposal.
+/// From wire level 29, a voter confirms the start of each TTL before it replies, by clock readings that travel with its
+/// proposal. This compares latency and message counts with level 28, which has no such confirmation.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
@@ -418,7 +425,8 @@ fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
         let ratios = [0, 1, 2]
             .map(|node| [0, 1, 2].map(|figure| after[node][figure] / before[node][figure]));
         for (node, [median, total, messages]) in ratios.into_iter().enumerate() {
-            // A backup among 5 voters needs one reading from another backup.
+            // Among 5 voters, a backup that proposes needs an extra reading from another backup. The non-voter's
+            // requests get the same allowance.
             let messages_max = if voters == 5 && node > 0 { 1.25 } else { 1.05 };
             assert!(median.max(total) < 1.05 && messages < messages_max, "{profile} {ratios:.3?}");
         }
@@ -483,7 +491,7 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
             cluster.advance(7 * SECOND);
             cluster.world.partition_network(&[0; 4]);
             let replies = Vec::from_iter(tokens.into_iter().map(|it| cluster.await_reply(it)));
-            // A write that was refused without effect may be repeated.
+            // A late refusal is harmless: the write had no effect, so the client may safely have repeated it.
             let is_late = |(reply, latency): &(ClientReply, Duration)| {
                 !matches!(reply, ClientReply::Refused(_)) && *latency > REPLY_TIME_MAX
             };
@@ -501,7 +509,8 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
             let done = count(|it| matches!(it, ClientReply::Answer(..)));
             let unknown = count(|it| matches!(it, ClientReply::Unknown));
             cluster.advance(5 * SECOND);
-            // A request at each node settles its writes of unknown outcome. So the last of these totals must be final.
+            // A successful request at a node settles that node's writes of unknown outcome: they cannot take effect
+            // later. So the last of these totals must be final.
             let totals = [0, 1, 2, 3, 0].map(|node| cluster.answer(node, "INCRBY count 0"));
             cluster.advance(5 * SECOND);
             let Answer::Integer(total) = cluster.answer(0, "INCRBY count 0") else {

@@ -45,7 +45,7 @@ pub struct Verdict {
     pub scenario: String,
     /// The plan's seed.
     pub seed: u64,
-    /// How many nodes there were.
+    /// How many nodes there were at the start.
     pub nodes: usize,
     /// The first violation that a checker found, if any.
     pub fault: Option<Fault>,
@@ -59,11 +59,11 @@ pub struct Verdict {
     pub writes: usize,
     /// The cells of acknowledged writes that were lost with the last node that held them.
     pub died: usize,
-    /// Conflicts reported, summed over all nodes.
+    /// Conflicts reported, summed over all nodes. It is 0 for an unpartitioned cluster that uses strong mode.
     pub conflicts: u64,
     /// How often the consistency mode was switched.
     pub switches: usize,
-    /// Messages sent.
+    /// Messages sent until convergence, or until the end of a run that did not converge.
     pub tally: Tally,
 }
 
@@ -74,7 +74,7 @@ pub struct VerdictJson {
     pub scenario: String,
     /// The seed.
     pub seed: u64,
-    /// How many nodes there were.
+    /// How many nodes there were at the start.
     pub nodes: usize,
     /// Whether every check passed.
     pub ok: bool,
@@ -90,7 +90,7 @@ pub struct VerdictJson {
     pub writes: usize,
     /// The cells of acknowledged writes that were lost with the last node that held them.
     pub died: usize,
-    /// Conflicts reported, summed over all nodes.
+    /// Conflicts reported, summed over all nodes. It is 0 for an unpartitioned cluster that uses strong mode.
     pub conflicts: u64,
     /// How often the consistency mode was switched.
     pub switches: usize,
@@ -122,7 +122,7 @@ pub(super) trait TrialChecker: Sized {
     /// Runs the trial from its start to its end.
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault>;
 
-    /// Inspects a step before it is performed.
+    /// Inspects an event before it is performed. It is not called for timers and routed messages.
     fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault>;
 
     /// Checks the results of a step. `replies` holds its replies to commands.
@@ -139,9 +139,10 @@ pub(super) trait TrialChecker: Sized {
 
 /// Runs a plan under all checkers, and writes its trace to `story`.
 ///
-/// Some of the plan's requests are sent as scripts and transactions, and a cluster with a log also gets clients that
-/// use a Redis stream and pipelines. If the seed is a multiple of 16, the nodes are limited to the oldest wire level,
-/// and with seeds 2, 6, 10, … to the previous release's.
+/// Some of the plan's requests are sent as scripts and transactions. A cluster with a log also gets a client that uses
+/// a Redis stream and one that takes locks, and if it is always strong, clients that send pipelines. If the seed is a
+/// multiple of 16, the nodes are limited to the oldest wire level, and with seeds 2, 6, 10, … to the previous
+/// release's.
 pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
     let setup = Setup::trial(&plan);
     let world = World::with_setup(plan, setup, story.is_some());
@@ -272,8 +273,8 @@ impl TrialChecker for Checks {
         // With one peer per round, this lets every member exchange with every other a few times.
         let rounds = u32::try_from(4 * plan.nodes + 20).unwrap_or(u32::MAX);
         let (interval, all_pairs_time) = (plan.settings.interval, plan.settings.interval * rounds);
-        // Allow for reconnections, for stalled exchanges to time out (`PATIENCE`), and for nodes that all resync to
-        // stop waiting for a full copy (`LONELY_MAX`).
+        // Allow for reconnections, and for stalled exchanges to time out (`PATIENCE`). If all nodes resync at once,
+        // none can send a full copy, and they stop waiting for one only after `LONELY_MAX`.
         let timeout = plan.detection * 3 + PATIENCE * 3 + LONELY_MAX + all_pairs_time;
         // An expired key is purged only after `GRACE`, and after a few expiry watermarks from each member.
         let purge_time =
@@ -288,7 +289,7 @@ impl TrialChecker for Checks {
         }
         trial.record_convergence();
         trial.checks.finish(&trial.world)?;
-        // A timeout is not an error here, because the last `finish` reports what is left.
+        // A timeout is not an error here, because `quiet` below reports any tombstones and expired keys that are left.
         trial.wait_for(all_pairs_time + purge_time, POLL_INTERVAL, |trial| {
             trial.world.has_collected()
         })?;

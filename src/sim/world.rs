@@ -38,7 +38,8 @@ use crate::protocol::store::Store;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
-/// The minimum time between two wake-ups of a node with several replicas, so that one step serves several of them.
+/// With a shard layout, the minimum time from a node's step to its next wake-up, so that one wake-up serves several of
+/// its replicas.
 const WAKE_INTERVAL_MIN: Duration = Duration::from_micros(20);
 
 /// The act number that stands for `Act::FaultsEnd`, which is not in the plan's list.
@@ -69,9 +70,8 @@ impl fmt::Debug for World {
 pub(super) struct Node {
     /// The running process; `None` while the node is stopped.
     host: Option<Host>,
-    /// How often it has started.
     incarnation: u32,
-    /// The highest protocol incarnation number that it has used. Without a disk, the next start continues from here.
+    /// The highest `Config::incarnation` that it has used. Without a disk, the next start continues from here.
     last_incarnation: u64,
     pub(super) disk: Disk,
     pub(super) paused: bool,
@@ -158,7 +158,7 @@ impl Node {
 }
 
 impl World {
-    /// Creates the plan's initial world, in which every node is up and connected to every other.
+    /// Creates the plan's initial world, in which every node is up. The first steps connect each node to every other.
     ///
     /// `keeps_sent` keeps the messages of the last step for [`World::sent`].
     pub fn new(plan: Plan, keeps_sent: bool) -> Self {
@@ -216,12 +216,12 @@ impl World {
         &self.plan
     }
 
-    /// The shard of a node, if it is up.
+    /// Returns a node's only shard, or with a layout its control shard, if the node is up.
     pub fn shard(&self, node: usize) -> Option<&Shard> {
         self.host(node)?.home()
     }
 
-    /// The shards of the nodes that are up.
+    /// Returns the result of `shard` for each node that is up, with the node's index.
     pub fn shards(&self) -> impl Iterator<Item = (usize, &Shard)> {
         self.hosts().filter_map(|(node, host)| Some((node, host.home()?)))
     }
@@ -241,7 +241,7 @@ impl World {
         &self.effects.released
     }
 
-    /// Returns the messages of the last step, if the world was created to keep them.
+    /// Returns the replication messages of the last step, if the world was created to keep them.
     pub fn sent(&self) -> &[Sent] {
         &self.sent
     }
@@ -323,7 +323,7 @@ impl World {
         }
     }
 
-    /// Returns the dot of the last cell that a node has written in its current incarnation.
+    /// Returns the dot of the last cell that a node has written under its current origin.
     pub fn last_dot(&self, node: usize) -> Option<Dot> {
         last_dot(self.shard(node)?)
     }
@@ -380,7 +380,7 @@ impl World {
         self.network.rng().choice(candidates)
     }
 
-    /// The replica that a machine would have after a power failure now.
+    /// Returns the replica that a machine would recover if it lost all its unsynced frames now.
     pub(super) fn durable_copy(&self, node: usize, shard: ShardId) -> Option<Shard> {
         let (disk, id) = (&self.nodes[node].disk, id_of(node));
         // The copy is only inspected, so its seeds and its origin do not matter.
@@ -516,8 +516,8 @@ impl World {
             Scheduled::Sync { node, frames, .. } => {
                 self.unless_paused(Happening::Synced { node: node as usize, frames })
             }
-            // The node has stopped since it connected. It would never learn that this link is down, so drop the
-            // `PeerUp`.
+            // The node has stopped since this entry was scheduled, and so has forgotten the connection. If it has
+            // restarted, a `PeerUp` would announce a link for which no `PeerDown` ever follows. So drop the entry.
             Scheduled::PeerUp(node, peer)
                 if self.nodes[node as usize].connections[peer as usize] == 0 =>
             {
@@ -570,7 +570,7 @@ impl World {
         self.begin_profile((0..self.nodes.len()).find(is_primary).unwrap_or(0));
     }
 
-    /// Starts the link profile's timeline. Node `first` plays the profile's node 0.
+    /// Starts the link profile's timeline. `profile_node_zero` plays the profile's node 0.
     pub(super) fn begin_profile(&mut self, first: usize) {
         self.network.begin(self.now, first);
         self.tally = Tally::default();
@@ -745,7 +745,8 @@ impl World {
         self.stop(node);
     }
 
-    /// Discards a node's in-memory state and closes its connections. Its peers notice only after the detection time.
+    /// Discards a node's in-memory state and closes its connections. Its peers notice only after `Plan::detection`, or
+    /// when it has restarted and connects again.
     fn stop(&mut self, node: usize) {
         let state = &mut self.nodes[node];
         let Some(host) = state.host.take() else { return };

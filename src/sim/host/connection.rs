@@ -53,7 +53,8 @@ impl HostContext<'_> {
         let wall = self.setup.wall(self.host.number, self.now);
         match prepared.as_ref().and_then(|prepared| prepared.task(wall)) {
             Some(task) => {
-                // Treat every fourth read as if it followed its client's writes, so that reads also go through the log.
+                // Treat some reads as if they followed their client's writes, which sends them through the log. In a
+                // plan's pipeline, these are the requests at the indexes 0, 4, 8 and so on.
                 let in_order = self.setup.orders_some_reads && token.0.is_multiple_of(4);
                 self.execute(token, &task, in_order);
             }
@@ -72,7 +73,7 @@ impl HostContext<'_> {
         self.process_output(self.home_shard());
     }
 
-    /// Submits as many commands as may be in flight together, and queues the rest.
+    /// Submits the leading commands that may be in flight together (a *run*). The rest wait for the replies to those.
     fn submit_run(&mut self, mut unsent: VecDeque<(Token, Command)>) {
         let (mut in_flight, mut awaited) = (InFlightTasks::default(), BTreeSet::new());
         let mut outbound = Outbound::default();
@@ -86,7 +87,8 @@ impl HostContext<'_> {
                 _ => Place::Remote,
             };
             let access = Access::of(&task);
-            // These clients never accept stale reads, and the whole run is submitted under one lock.
+            // These clients never accept stale reads. All commands of this call count as submitted under one lock of
+            // the shard.
             let (accepts_stale, lock_id) = (false, 0);
             let path = order::path(access, accepts_stale, place);
             let Some(with_this_task) = in_flight.admit(access, path, lock_id) else { break };

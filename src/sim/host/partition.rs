@@ -43,7 +43,6 @@ pub(super) struct Partition {
     last_pass_at: Time,
     /// The agent's proposal that is in flight.
     proposal: Option<(Token, Proposal)>,
-    /// The last token given to a proposal.
     last_token: u64,
     /// The placement table that the routes follow.
     stored: Arc<StoredTable>,
@@ -181,7 +180,8 @@ impl HostContext<'_> {
         {
             return false;
         }
-        // `outbound` holds only one client's tasks, and no part of a multi-shard task bypasses its route.
+        // `outbound` holds only one client's tasks, so any client number will do. The closure that returns `None` sends
+        // every part of a multi-shard task through its route.
         let client = 0;
         if let Some(refusal) =
             outbound.add(client, accepts_stale, token, (task, parts), |_, _| None)

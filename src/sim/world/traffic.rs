@@ -43,7 +43,8 @@ impl World {
         }
     }
 
-    /// Sends a replication message to each of its receivers, whole or as an offer.
+    /// Sends a replication message to each of its receivers, whole or as an offer. A receiver for which `offer` returns
+    /// `None` gets nothing.
     fn send_replication(&mut self, from: usize, send: Send) {
         let mut envelope = send.envelope;
         // As in the server, a message carries the wire level of its link.
@@ -89,7 +90,7 @@ impl World {
     fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<MessageBody> {
         let host = self.host(from).filter(|_| self.nodes[from].connections[to] != 0)?;
         let transfers = &host.transfers;
-        // A large world starts with its links open and sends no link-up events, so register the link here.
+        // After `assume_links`, the transfers of a large world know no links yet, so register this one here.
         transfers.link_up(
             id_of(to),
             self.setup.link(&self.plan.wires, self.network.round_trip(from, to)),
