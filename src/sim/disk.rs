@@ -60,7 +60,7 @@ impl Disk {
 
     /// Starts a sync of all frames, unless they are durable already. Returns the sync's random duration and the
     /// position that it covers. The caller calls `complete_sync` after that duration.
-    pub(super) fn sync(
+    pub(super) fn start_sync(
         &mut self,
         duration_max: Duration,
         rng: &mut fastrand::Rng,
@@ -77,7 +77,7 @@ impl Disk {
     }
 
     /// Makes the frames up to `position` durable.
-    pub(super) fn synced(&mut self, position: usize) {
+    pub(super) fn complete_sync(&mut self, position: usize) {
         self.durable = self.durable.max(position);
     }
 
@@ -87,7 +87,7 @@ impl Disk {
     }
 
     /// Takes a copy of the durable frames, for `restore_copy`. Frames are only appended, so their number suffices.
-    pub(super) fn copy(&mut self) {
+    pub(super) fn take_copy(&mut self) {
         self.copy_end = Some(self.durable);
     }
 

@@ -196,19 +196,19 @@ mod tests {
 
     /// Runs an experiment. Also returns, for each write, the time from its acknowledgement until the last node had it.
     fn measure(experiment: &Experiment) -> (Outcome, Vec<Option<Duration>>) {
-        let mut written = BTreeMap::new();
+        let mut acknowledgements = BTreeMap::new();
         // For each stamp: how many nodes have the write, and when the last of them got it.
-        let mut seen: BTreeMap<Stamp, (usize, Duration)> = BTreeMap::new();
+        let mut arrivals: BTreeMap<Stamp, (usize, Duration)> = BTreeMap::new();
         let outcome = run(experiment, |observation| match observation {
             Observation::Written { write, stamp, at } => {
-                written.insert(write, (stamp, at));
+                acknowledgements.insert(write, (stamp, at));
             }
             Observation::Visible { stamp, at, .. } => {
-                let (nodes, last) = seen.entry(stamp).or_default();
+                let (nodes, last) = arrivals.entry(stamp).or_default();
                 (*nodes, *last) = (*nodes + 1, at);
             }
         });
-        let times = written.values().map(|(stamp, at)| match seen[stamp] {
+        let times = acknowledgements.values().map(|(stamp, at)| match arrivals[stamp] {
             (nodes, last) if nodes == experiment.nodes => Some(last - *at),
             _ => None,
         });

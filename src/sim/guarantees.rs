@@ -259,7 +259,7 @@ impl GuaranteeChecker {
         for (number, mark) in &mut self.marks {
             let Request { node, incarnation, .. } = self.requests[*number];
             let is_given_up = mark.given_up_at.is_some_and(|at| at < served.sent_at);
-            let is_followed_at_its_node =
+            let is_settled_by_own_node =
                 is_given_up && (node, incarnation) == (served.node, served.incarnation);
             let is_cut_off = self
                 .isolated_nodes
@@ -269,7 +269,7 @@ impl GuaranteeChecker {
             // If the client still waits, its node may send the write again under a new term after it returns. So a
             // cutoff settles only a write that no client waits for.
             let is_abandoned = is_given_up || !world.still_runs(node, incarnation);
-            if is_followed_at_its_node || is_cut_off && is_abandoned {
+            if is_settled_by_own_node || is_cut_off && is_abandoned {
                 mark.settled_at.get_or_insert(world.now());
             }
         }

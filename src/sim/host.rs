@@ -49,7 +49,7 @@ pub(super) use partition::Report;
 
 /// The in-memory state of a node, which is lost when it stops.
 pub(super) struct Host {
-    number: usize,
+    node_index: usize,
     seed: u64,
     incarnation: u64,
     rng: fastrand::Rng,
@@ -96,7 +96,7 @@ pub(super) struct Effects {
     /// The duration and journal position of each new sync.
     pub(super) syncs: Vec<(Duration, usize)>,
     /// The tokens of the replies that have reached their clients in this step.
-    pub(super) released: Vec<Token>,
+    pub(super) delivered_tokens: Vec<Token>,
     /// The decoded form of those replies that answer commands.
     pub(super) client_replies: Vec<(Token, ClientReply)>,
     /// The placement tables that were adopted, and the replicas that were deleted.
@@ -132,7 +132,7 @@ impl Effects {
     pub(super) fn clear(&mut self) {
         self.output.clear();
         self.sources.clear();
-        self.released.clear();
+        self.delivered_tokens.clear();
         self.client_replies.clear();
         self.reports.clear();
         self.conflict_records.clear();
@@ -141,9 +141,9 @@ impl Effects {
 
 impl Host {
     /// Creates a host without replicas; see [`HostContext::start`]. `incarnation` is used only if the node has no disk.
-    pub(super) fn new(number: usize, incarnation: u64, seed: u64) -> Self {
+    pub(super) fn new(node_index: usize, incarnation: u64, seed: u64) -> Self {
         Self {
-            number,
+            node_index,
             seed,
             incarnation,
             rng: fastrand::Rng::with_seed(!seed),
@@ -234,7 +234,7 @@ impl HostContext<'_> {
     /// Starts the replicas that the journal has. Then creates any missing ones that the node must have: those of a
     /// fixed placement table, or else the home replica.
     pub(super) fn start(&mut self) {
-        let (setup, id) = (self.setup, id_of(self.host.number));
+        let (setup, id) = (self.setup, id_of(self.host.node_index));
         self.host.partition = setup.layout.map(|layout| Box::new(self.new_partition(layout)));
         let end = self.disk.end();
         #[cfg(test)]
@@ -251,7 +251,7 @@ impl HostContext<'_> {
             }
         }
         // The server syncs the new incarnations before it opens its links.
-        self.disk.synced(self.disk.end());
+        self.disk.complete_sync(self.disk.end());
     }
 
     /// Shuts down gracefully: journals the shutdown and syncs.
@@ -262,7 +262,7 @@ impl HostContext<'_> {
             let shard = replica.id();
             self.process_output(shard);
         }
-        self.disk.synced(self.disk.end());
+        self.disk.complete_sync(self.disk.end());
     }
 
     /// Runs whatever is due: reports changed round trips, fires the replicas' timers, and reconciles the node with the
@@ -282,7 +282,7 @@ impl HostContext<'_> {
             if is_due(replica.shard.speaks_at()) {
                 self.process_output(replica.id());
             } else if is_due(replica.wake_at) || self.host.partition.is_none() {
-                self.input(replica.id(), Input::Wake(self.setup.wall(self.host.number, now)));
+                self.input(replica.id(), Input::Wake(self.setup.wall(self.host.node_index, now)));
             }
         }
         if self.host.partition.as_ref().is_some_and(|partition| is_due(partition.pass_at)) {
@@ -312,7 +312,7 @@ impl HostContext<'_> {
         // stripes of a large value need their links earlier. A value for more than `STRIPES_MAX` receivers is not
         // striped, so a larger cluster skips this.
         if ids.len() <= STRIPES_MAX + 1 {
-            for peer in ids.iter().filter(|it| **it != id_of(self.host.number)) {
+            for peer in ids.iter().filter(|it| **it != id_of(self.host.node_index)) {
                 self.host
                     .transfers
                     .assume_link(*peer, self.setup.link(&self.plan.wires, round_trip));
@@ -376,7 +376,7 @@ impl HostContext<'_> {
                 (_, shard, Deferred::Durable(token)) => self.input(shard, Input::Durable(token)),
                 (_, shard, Deferred::Send(outgoing)) => self.send_routed(shard, outgoing),
                 (_, _, Deferred::Reply(token, client_reply)) => {
-                    self.effects.released.push(token);
+                    self.effects.delivered_tokens.push(token);
                     self.effects
                         .client_replies
                         .extend(client_reply.map(|client_reply| (token, client_reply)));
@@ -388,7 +388,7 @@ impl HostContext<'_> {
             }
         }
         if !self.disk.is_syncing() {
-            self.effects.syncs.extend(self.disk.sync(SYNC_INTERVAL, &mut self.host.rng));
+            self.effects.syncs.extend(self.disk.start_sync(SYNC_INTERVAL, &mut self.host.rng));
         }
     }
 
@@ -398,8 +398,9 @@ impl HostContext<'_> {
 
     /// Returns the configuration of this node's replica of `shard`.
     fn config(&self, shard: ShardId) -> Config {
-        let (settings, Host { number, seed, incarnation, .. }) = (&self.plan.settings, &*self.host);
-        let id = id_of(*number);
+        let (settings, Host { node_index, seed, incarnation, .. }) =
+            (&self.plan.settings, &*self.host);
+        let id = id_of(*node_index);
         let mut config = Config {
             strategy: settings.strategy,
             eager: settings.eager,
@@ -424,10 +425,10 @@ impl HostContext<'_> {
         };
         if self.setup.has_startup {
             // Each node needs its own name, because a starting node replaces an absent member that has the same name.
-            config.name = format!("n{}", number + 1);
+            config.name = format!("n{}", node_index + 1);
         }
         if let Some(layout) = self.setup.layout {
-            let has_peers = self.setup.initial_members > 1 || *number > 0;
+            let has_peers = self.setup.initial_members > 1 || *node_index > 0;
             config.alone_after = (!has_peers).then_some(Duration::ZERO);
             config.hesitates = has_peers.then_some(HESITATION);
             configure(&mut config, layout, shard);
@@ -443,11 +444,11 @@ impl HostContext<'_> {
 
     /// Returns the start-up parameters of the home replica.
     fn launch_parameters(&mut self) -> Launch {
-        let number = self.host.number;
+        let node_index = self.host.node_index;
         // 10.0.0.1, 10.0.0.2, and so on.
-        let address = (Ipv4Addr::from_bits(0x0a00_0001 + number as u32), 7400).into();
+        let address = (Ipv4Addr::from_bits(0x0a00_0001 + node_index as u32), 7400).into();
         Launch {
-            site: Site { address, directory: self.plan.has_disks().then_some(number as u64) },
+            site: Site { address, directory: self.plan.has_disks().then_some(node_index as u64) },
             started: None,
             flag: self.home_consistency_flag(),
             initial_voters: self.setup.layout.map(|layout| layout.replicas()),
@@ -543,7 +544,9 @@ impl HostContext<'_> {
         let needs_sync =
             |it: &Outgoing| it.message.needs_sync() && !setup.has(Defect::ConfirmsUnsynced);
         if replies_await_sync || append.urgent || routed.iter().any(needs_sync) {
-            self.effects.syncs.extend(self.disk.sync(setup.sync_time_max, &mut self.host.rng));
+            self.effects
+                .syncs
+                .extend(self.disk.start_sync(setup.sync_time_max, &mut self.host.rng));
         }
         let (position, replies) = (replica.position, std::mem::take(reply));
         let outcomes = std::mem::take(replica.shard.answered());
@@ -553,7 +556,7 @@ impl HostContext<'_> {
             .deferred
             .extend(sync_token.map(|token| (position, shard, Deferred::Durable(token))));
         self.effects.output.send.append(send);
-        self.effects.sources.extend(events.iter().map(|_| (self.host.number, shard)));
+        self.effects.sources.extend(events.iter().map(|_| (self.host.node_index, shard)));
         self.effects.output.events.append(events);
         self.effects.output.wake = replica.wake_at;
         replica.output.clear();

@@ -50,7 +50,7 @@ const SEEDS_MAX: u64 = 1_000;
 /// A bug to inject, with the run that should expose it.
 struct MutationTest {
     scenario: &'static str,
-    plan: fn(&mut Plan),
+    change_plan: fn(&mut Plan),
     /// Creates the hook that modifies or drops each message. The hook gets the sender's shard, the first receiver and
     /// the message.
     tamper: fn() -> Tamper,
@@ -81,7 +81,7 @@ impl MutationTest {
     fn new(scenario: &'static str, tamper: fn() -> Tamper) -> Self {
         Self {
             scenario,
-            plan: |_| (),
+            change_plan: |_| (),
             tamper,
             muted: &[],
             hidden_loss: HiddenLoss::None,
@@ -261,7 +261,7 @@ fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
     // Repair is turned off, because it would hide the divergence.
     let injected_bug = InjectedBug::LeavesDamage;
     let mutation = MutationTest {
-        plan: crash_repeatedly,
+        change_plan: crash_repeatedly,
         injected_bug,
         first_seed: 279,
         ..MutationTest::new("bulk", skip_superseding)
@@ -351,7 +351,7 @@ fn a_false_confirmation_is_noticed() {
             true
         })
     };
-    MutationTest { plan: spread_slowly, ..MutationTest::new("calm", always_confirm) }
+    MutationTest { change_plan: spread_slowly, ..MutationTest::new("calm", always_confirm) }
         .assert_detected("answer", "which it does not");
 }
 
@@ -423,8 +423,11 @@ fn a_stamp_that_goes_back_is_noticed() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_deletion_that_is_undone_is_noticed() {
     let mutation = MutationTest::new("batches", no_tampering);
-    let mutation =
-        MutationTest { hidden_loss: HiddenLoss::RestartsEmpty, plan: spread_slowly, ..mutation };
+    let mutation = MutationTest {
+        hidden_loss: HiddenLoss::RestartsEmpty,
+        change_plan: spread_slowly,
+        ..mutation
+    };
     let muted = &["vector", "shown", "batch", "conflict"];
     mutation.muting(muted).assert_detected("order", "has come back after its deletion");
 }
@@ -433,8 +436,11 @@ fn a_deletion_that_is_undone_is_noticed() {
 #[test]
 fn an_acknowledged_write_that_is_lost_is_noticed() {
     let mutation = MutationTest::new("calm", no_tampering);
-    let mutation =
-        MutationTest { hidden_loss: HiddenLoss::RestartsEmpty, plan: spread_slowly, ..mutation };
+    let mutation = MutationTest {
+        hidden_loss: HiddenLoss::RestartsEmpty,
+        change_plan: spread_slowly,
+        ..mutation
+    };
     let muted = &["vector", "order", "shown", "batch", "conflict"];
     mutation.muting(muted).assert_detected("acknowledged", "was acknowledged");
 }
@@ -443,7 +449,7 @@ fn an_acknowledged_write_that_is_lost_is_noticed() {
 fn a_disk_that_forgets_what_it_had_synced_is_noticed() {
     let mutation = MutationTest {
         hidden_loss: HiddenLoss::LosesSyncedFrames,
-        plan: crash_all_at_the_end,
+        change_plan: crash_all_at_the_end,
         ..MutationTest::new("disks", no_tampering)
     };
     let muted = &["vector", "order", "shown", "batch", "conflict"];
@@ -559,7 +565,7 @@ fn delay_write_to_relay(plan: &mut Plan) {
 #[test]
 fn relaying_a_superseded_write_is_noticed() {
     let mutation = collection_bug("deletes", InjectedBug::RelaysLosers);
-    let mutation = MutationTest { plan: delay_write_to_relay, ..mutation };
+    let mutation = MutationTest { change_plan: delay_write_to_relay, ..mutation };
     mutation.assert_detected("order", "has come back after its deletion");
 }
 
@@ -570,7 +576,7 @@ fn relaying_a_superseded_write_is_noticed() {
 #[ignore = "needs the optimised build of tests/run"]
 fn trusting_an_earlier_incarnations_report_is_noticed() {
     let mutation = collection_bug("retire-in-partition", InjectedBug::KeepsOldReports);
-    MutationTest { plan: crash_repeatedly, ..mutation }.assert_detected("vector", "claims");
+    MutationTest { change_plan: crash_repeatedly, ..mutation }.assert_detected("vector", "claims");
 }
 
 /// A member sends a write before it has the delete that supersedes it. With this bug, the others collect the tombstone

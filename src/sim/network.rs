@@ -212,7 +212,7 @@ impl Network {
     }
 
     /// Starts the profile's timeline, including its cuts. Node `profile_node_zero` plays the profile's node 0.
-    pub(super) fn begin(&mut self, now: Time, profile_node_zero: usize) {
+    pub(super) fn begin_profile(&mut self, now: Time, profile_node_zero: usize) {
         (self.timeline_start, self.profile_node_zero) = (now, profile_node_zero);
         self.links.fill(None);
     }

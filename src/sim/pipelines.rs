@@ -166,8 +166,9 @@ impl Pipelines {
         }
         for pipeline in self.requests.chunk_by(|one, next| one.first == next.first) {
             for key in [BALANCE, COUNT] {
-                let seen = Vec::from_iter(pipeline.iter().filter_map(|it| it.observed_values(key)));
-                let mut neighbours = seen.iter().zip(seen.iter().skip(1));
+                let observed =
+                    Vec::from_iter(pipeline.iter().filter_map(|it| it.observed_values(key)));
+                let mut neighbours = observed.iter().zip(observed.iter().skip(1));
                 if neighbours
                     .any(|((_, after_first), (before_second, _))| after_first > before_second)
                 {

@@ -147,8 +147,8 @@ impl Rig {
 
     /// Starts the link profile's timeline, from which its partitions count. `profile_node_zero` swaps places with node
     /// 0 in the profile.
-    pub(crate) fn begin(&mut self, first: usize) {
-        self.world.begin_profile(first);
+    pub(crate) fn begin(&mut self, profile_node_zero: usize) {
+        self.world.begin_profile(profile_node_zero);
     }
 
     /// Performs the next event that is due by `end`, and returns its node, or 0 if it concerns no single node. If no

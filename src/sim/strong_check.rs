@@ -284,7 +284,7 @@ impl Trial<'_, StrongChecker> {
         let must_be_visible = |write: &Record| {
             acknowledged_at(write) < Some(sent_at) && !may_be_late(write) && !orphans.has(write)
         };
-        let is_held_by_node = |write: &Record| {
+        let node_has_write = |write: &Record| {
             !orphans.has(write)
                 && write
                     .written
@@ -293,7 +293,7 @@ impl Trial<'_, StrongChecker> {
         let is_strong_epoch = status.epoch % 2 == 1;
         match status.posture {
             // The node serves from its own copy, as in eventual mode.
-            Posture::Direct => !is_immediate || is_valid_value(writes, value_read, is_held_by_node),
+            Posture::Direct => !is_immediate || is_valid_value(writes, value_read, node_has_write),
             _ if is_strong_epoch && is_in_newest_epoch => {
                 is_valid_value(writes, value_read, must_be_visible)
             }

@@ -70,7 +70,7 @@ impl fmt::Debug for World {
 pub(super) struct Node {
     /// The running process; `None` while the node is stopped.
     host: Option<Host>,
-    incarnation: u32,
+    start_count: u32,
     /// The highest `Config::incarnation` that it has used. Without a disk, the next start continues from here.
     last_incarnation: u64,
     pub(super) disk: Disk,
@@ -238,7 +238,7 @@ impl World {
 
     /// Returns the tokens of the requests whose replies went out to clients in the last step.
     pub fn released(&self) -> &[Token] {
-        &self.effects.released
+        &self.effects.delivered_tokens
     }
 
     /// Returns the replication messages of the last step, if the world was created to keep them.
@@ -284,7 +284,7 @@ impl World {
 
     /// How often a node has started.
     pub fn incarnation(&self, node: usize) -> u32 {
-        self.nodes[node].incarnation
+        self.nodes[node].start_count
     }
 
     /// Advances to the next event at or before `end`, and returns it. If there is none, advances to `end` and returns
@@ -318,7 +318,7 @@ impl World {
             }
             Happening::Wake { node } => self.with_host(node, |host| host.wake()),
             Happening::Synced { node, frames } => {
-                self.with_host(node, |host| host.disk.synced(frames));
+                self.with_host(node, |host| host.disk.complete_sync(frames));
             }
         }
     }
@@ -453,7 +453,7 @@ impl World {
     pub(super) fn with_host(&mut self, node: usize, input: impl FnOnce(&mut HostContext<'_>)) {
         let (now, lag) = (self.clock(node), self.nodes[node].clock_lag);
         let Self { plan, setup, nodes, effects, .. } = self;
-        let Node { host: Some(host), disk, incarnation, .. } = &mut nodes[node] else { return };
+        let Node { host: Some(host), disk, start_count, .. } = &mut nodes[node] else { return };
         let mut context = HostContext { now, plan, setup, host, disk, effects };
         input(&mut context);
         context.run_deferred();
@@ -571,8 +571,8 @@ impl World {
     }
 
     /// Starts the link profile's timeline. `profile_node_zero` plays the profile's node 0.
-    pub(super) fn begin_profile(&mut self, first: usize) {
-        self.network.begin(self.now, first);
+    pub(super) fn begin_profile(&mut self, profile_node_zero: usize) {
+        self.network.begin_profile(self.now, profile_node_zero);
         self.tally = Tally::default();
         if self.plan.wires.have_cuts() {
             for one in 0..self.nodes.len() {
@@ -666,7 +666,7 @@ impl World {
             Act::End(node) => self.shut_down(node),
             Act::Restart(node) => self.restart(node),
             Act::SlowDisk(node) => self.nodes[node].disk.is_slow = true,
-            Act::Copy(node) => self.nodes[node].disk.copy(),
+            Act::Copy(node) => self.nodes[node].disk.take_copy(),
             // `BringBack` restores the copy. A running node's disk cannot be replaced.
             Act::BringBack(node) | Act::Wipe(node) if self.nodes[node].is_up() => {}
             Act::BringBack(node) => self.nodes[node].disk.restore_copy(),
@@ -708,7 +708,7 @@ impl World {
     /// Starts a machine, without links.
     pub(super) fn start(&mut self, node: usize) {
         let state = &mut self.nodes[node];
-        state.incarnation += 1;
+        state.start_count += 1;
         state.last_incarnation += 1;
         #[cfg(test)]
         if self.setup.reuses_origins {

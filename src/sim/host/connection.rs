@@ -50,7 +50,7 @@ impl HostContext<'_> {
     /// Submits a single command, outside any pipeline, to the home replica. An invalid command gets `Reply::Nothing`.
     pub(super) fn execute_alone(&mut self, token: Token, command: &Command) {
         let prepared = self.prepare(token, command);
-        let wall = self.setup.wall(self.host.number, self.now);
+        let wall = self.setup.wall(self.host.node_index, self.now);
         match prepared.as_ref().and_then(|prepared| prepared.task(wall)) {
             Some(task) => {
                 // Treat some reads as if they followed their client's writes, which sends them through the log. In a
@@ -79,7 +79,7 @@ impl HostContext<'_> {
         let mut outbound = Outbound::default();
         while let Some((token, command)) = unsent.front() {
             let (token, prepared) = (*token, self.prepare(*token, command));
-            let wall = self.setup.wall(self.host.number, self.now);
+            let wall = self.setup.wall(self.host.node_index, self.now);
             let task = prepared.as_ref().and_then(|prepared| prepared.task(wall));
             let task = task.expect("the simulator's own clients send valid commands");
             let place = match (&self.host.partition, self.host.home()) {
@@ -129,7 +129,8 @@ impl HostContext<'_> {
             return false;
         }
         // `dice` seeds the command's random choices.
-        let moment = Moment { wall: self.setup.wall(self.host.number, self.now), dice: token.0 };
+        let moment =
+            Moment { wall: self.setup.wall(self.host.node_index, self.now), dice: token.0 };
         let submission = Submission { in_order, ..Submission::new(token, task, moment) };
         let Some(outcome) = shard.submit(self.now, submission, output) else { return true };
         // Queue the immediate outcome like a later one, so that `process_output` delivers both kinds.

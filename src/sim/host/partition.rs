@@ -43,7 +43,7 @@ pub(super) struct Partition {
     last_pass_at: Time,
     /// The agent's proposal that is in flight.
     proposal: Option<(Token, Proposal)>,
-    last_token: u64,
+    last_proposal_token: u64,
     /// The placement table that the routes follow.
     stored: Arc<StoredTable>,
     /// The peers that have a link, with their round trips.
@@ -52,7 +52,7 @@ pub(super) struct Partition {
     routes: BTreeMap<ShardId, Route<CallWaiter>>,
     /// The incarnation and wire level with which routes issue tickets for forwarded writes, as of the last pass. They
     /// are kept for routes that are created later.
-    tickets: Option<(u64, u8)>,
+    ticket_settings: Option<(u64, u8)>,
 }
 
 /// A placement event for the checkers: a node has adopted a table or deleted a replica.
@@ -91,7 +91,7 @@ impl HostContext<'_> {
     }
 
     pub(super) fn new_partition(&mut self, layout: Layout) -> Partition {
-        let (me, seed) = (id_of(self.host.number), self.host.rng.u64(..));
+        let (me, seed) = (id_of(self.host.node_index), self.host.rng.u64(..));
         Partition {
             layout,
             template: Template::new(
@@ -104,11 +104,11 @@ impl HostContext<'_> {
             pass_at: Some(self.now),
             last_pass_at: self.now,
             proposal: None,
-            last_token: 0,
+            last_proposal_token: 0,
             stored: Arc::default(),
             links: BTreeMap::new(),
             routes: BTreeMap::new(),
-            tickets: None,
+            ticket_settings: None,
         }
     }
 
@@ -201,7 +201,7 @@ impl HostContext<'_> {
 
     /// Delivers a message to this node itself, or leaves it for the world to send.
     pub(super) fn send_routed(&mut self, shard: ShardId, outgoing: Outgoing) {
-        if outgoing.to == id_of(self.host.number) {
+        if outgoing.to == id_of(self.host.node_index) {
             host::receive(self, outgoing.to, shard, outgoing.message)
         } else {
             self.effects.routed.push((shard, outgoing))
@@ -218,7 +218,7 @@ impl HostContext<'_> {
     ) -> bool {
         let (now, layout, mut is_local) = (self.now, self.partition().layout, false);
         self.with_route(shard, |route, _| is_local = route.is_local(now));
-        let wall = self.setup.wall(self.host.number, now);
+        let wall = self.setup.wall(self.host.node_index, now);
         let Some(replica) = self.host.replica(shard).filter(|_| is_local) else { return false };
         let serves_directly =
             replica.with_agent(now, self.setup, |agent, step| agent.serves_directly(step.shard));
@@ -246,10 +246,11 @@ impl HostContext<'_> {
 
     /// Submits a compare-and-set of the placement table to the control shard. Returns the token of its outcome.
     fn propose(&mut self, proposal: &Proposal) -> Token {
-        self.partition().last_token += 1;
-        let (token, task) = (Token(self.partition().last_token), proposal.operation().into());
+        self.partition().last_proposal_token += 1;
+        let (token, task) =
+            (Token(self.partition().last_proposal_token), proposal.operation().into());
         let moment = Moment {
-            wall: self.setup.wall(self.host.number, self.now),
+            wall: self.setup.wall(self.host.node_index, self.now),
             dice: self.host.rng.u64(..),
         };
         if let Some(control) = self.host.replica(CONTROL) {
@@ -285,7 +286,7 @@ impl host::Host for HostContext<'_> {
 
     fn create(&mut self, shard: ShardId) {
         self.start_replica(shard, None);
-        self.input(shard, Input::Wake(self.setup.wall(self.host.number, self.now)));
+        self.input(shard, Input::Wake(self.setup.wall(self.host.node_index, self.now)));
     }
 
     fn reconcile(&mut self, shard: ShardId, draft: &mut Draft) -> Option<ReplicaDisposition> {
@@ -340,15 +341,16 @@ impl host::Host for HostContext<'_> {
         shard: ShardId,
         change: impl FnOnce(&mut Route<CallWaiter>, &mut Routed<CallWaiter>),
     ) {
-        let Host { partition: Some(partition), rng, number, transfers, .. } = &mut *self.host
+        let Host { partition: Some(partition), rng, node_index, transfers, .. } = &mut *self.host
         else {
             return;
         };
-        let (Partition { routes, stored, links, tickets, .. }, now) = (&mut **partition, self.now);
+        let (Partition { routes, stored, links, ticket_settings, .. }, now) =
+            (&mut **partition, self.now);
         let mut out = Routed::default();
         let route = routes.entry(shard).or_insert_with(|| {
-            let mut route = Route::new(id_of(*number), shard, rng.u32(..), transfers);
-            if let Some((incarnation, level)) = *tickets {
+            let mut route = Route::new(id_of(*node_index), shard, rng.u32(..), transfers);
+            if let Some((incarnation, level)) = *ticket_settings {
                 route.use_tickets(incarnation, level);
             }
             route.update(
