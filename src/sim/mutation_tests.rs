@@ -99,7 +99,7 @@ impl MutationTest {
     fn run(&self, seed: u64, has_bug: bool) -> Option<Fault> {
         let scenario = Scenario::named(self.scenario).expect("the scenario exists");
         let mut plan = scenario.plan(seed, None);
-        (self.plan)(&mut plan);
+        (self.change_plan)(&mut plan);
         if self.hidden_loss == HiddenLoss::ReusesOrigin {
             // With a roster, such a node would notice that its peers hold more of its writes than it does, and resync.
             plan.settings.roster = false;

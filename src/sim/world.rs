@@ -460,7 +460,7 @@ impl World {
         let gap = setup.layout.map_or(Duration::ZERO, |_| WAKE_INTERVAL_MIN);
         // The host's times are on its own clock, which is `lag` behind the world's.
         let wake = host.wake_at().map(|at| at.max(now + gap) + lag);
-        let incarnation = *incarnation;
+        let incarnation = *start_count;
         for (after, frames) in self.effects.syncs.drain(..) {
             self.schedule.push(
                 self.now + after,

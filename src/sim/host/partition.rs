@@ -122,7 +122,7 @@ impl HostContext<'_> {
             (None, None) => return,
         };
         let draft = host::follow_table(self, current_pass);
-        self.partition().tickets = draft.tickets();
+        self.partition().ticket_settings = draft.tickets();
         let (held_shards, has_control_shard) = (self.held(), setup.fixed_table.is_none());
         if has_control_shard
             && let Some(proposal) = self.partition().agent.propose(now, draft, &held_shards)
