@@ -121,7 +121,7 @@ impl Access {
             })) if task.context.database == Database::DEFAULT => Self::of_set(key, value),
             step if step.is_write() => Self::Write,
             // These reads need more than their named keys, or are refused in eventual mode.
-            step if step.needs_store() => Self::Read,
+            step if step.needs_whole_store() => Self::Read,
             step if step.refusal(task.context.decides_locally, String::new).is_some() => Self::Read,
             Step::Operation(Operation::Keys(Keys::Versions(_))) => Self::Watch,
             _ => Self::Lookup,

@@ -131,7 +131,7 @@ impl World {
         let pair = [&self.nodes[one], &self.nodes[other]];
         // One end must be a seed node or a member. Otherwise neither would know the other's address.
         let can_connect =
-            pair.into_iter().all(is_responsive) && pair.iter().any(|node| node.is_known);
+            pair.into_iter().all(is_responsive) && pair.iter().any(|node| node.is_dialable);
         if !can_connect
             || self.network.is_connected(one, other)
             || self.network.is_cut(self.now, one, other)

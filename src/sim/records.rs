@@ -88,7 +88,7 @@ impl Orphans {
     }
 
     /// Whether an orphan explains the absence of this write.
-    pub(super) fn has(&self, write: &Record) -> bool {
+    pub(super) fn explains_absence_of(&self, write: &Record) -> bool {
         write.written.is_some_and(|(_, dot)| {
             let seq_max = self.0.get(&(Key::from(write.key().as_bytes()), dot.origin));
             seq_max.is_some_and(|seq_max| *seq_max >= dot.seq)

@@ -53,7 +53,7 @@ pub(super) struct Setup {
     /// without a roster.
     pub(super) assumed_round_trip: Option<Duration>,
     /// How many of the first nodes are seed nodes, whose addresses all others get with `--peer`.
-    pub(super) seeds: usize,
+    pub(super) seed_nodes: usize,
     /// The `--consistency` with which nodes start.
     pub(super) consistency_flag: Option<Mode>,
     /// The highest wire level that nodes speak.
@@ -117,7 +117,7 @@ impl Setup {
             fixed_table: None,
             assumed_round_trip: None,
             initial_members: plan.nodes,
-            seeds: plan.nodes,
+            seed_nodes: plan.nodes,
             consistency_flag: None,
             level: LEVEL_MAX,
             has_startup: false,

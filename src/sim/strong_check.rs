@@ -282,10 +282,12 @@ impl Trial<'_, StrongChecker> {
                 && (writer != read.operation.client || shard.state().level().get() <= LEVEL_23)
         };
         let must_be_visible = |write: &Record| {
-            acknowledged_at(write) < Some(sent_at) && !may_be_late(write) && !orphans.has(write)
+            acknowledged_at(write) < Some(sent_at)
+                && !may_be_late(write)
+                && !orphans.explains_absence_of(write)
         };
         let node_has_write = |write: &Record| {
-            !orphans.has(write)
+            !orphans.explains_absence_of(write)
                 && write
                     .written
                     .is_some_and(|(stamp, dot)| shard.holds(dot) || is_earlier_strong_write(stamp))
@@ -327,7 +329,7 @@ impl Trial<'_, StrongChecker> {
                 .retry_until_acknowledged(node, |_| ClientRequest::Get(key.clone().into_bytes()))?;
             let (read, writes) = (&self.checks.records.all[read], self.checks.writes_to(key));
             let value_read = read.read_value().flatten();
-            let must_survive = |it: &Record| !orphans.has(it);
+            let must_survive = |it: &Record| !orphans.explains_absence_of(it);
             if !is_always_strong
                 && !writes.is_empty()
                 && !is_valid_value(&writes, value_read, must_survive)

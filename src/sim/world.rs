@@ -83,7 +83,7 @@ pub(super) struct Node {
     is_gone: bool,
     /// Whether it may be dialled: it is a seed node, or has joined the cluster. Two nodes that are neither never
     /// connect, because enough of them would bootstrap a cluster of their own.
-    pub(super) is_known: bool,
+    pub(super) is_dialable: bool,
     /// The events that arrived while it was paused.
     queued_events: VecDeque<SimEvent>,
     /// The transfer frames that arrived while it was paused.
@@ -169,8 +169,8 @@ impl World {
     /// Creates a world with further settings. With a shard layout, the cluster has to form first, so the caller starts
     /// the plan's timeline with [`World::begin_load`].
     pub(super) fn with_setup(plan: Plan, setup: Setup, keeps_sent: bool) -> Self {
-        let nodes =
-            (0..plan.nodes).map(|node| Node { is_known: node < setup.seeds, ..Node::default() });
+        let nodes = (0..plan.nodes)
+            .map(|node| Node { is_dialable: node < setup.seed_nodes, ..Node::default() });
         let mut world = Self {
             now: Time::START,
             schedule: Schedule::new(),

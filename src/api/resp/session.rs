@@ -520,7 +520,7 @@ impl Session {
                 SessionFlow::Continue
             };
         }
-        if command.is_operation() || matches!(command.verb, Verb::Exec | Verb::Watch) {
+        if command.becomes_task() || matches!(command.verb, Verb::Exec | Verb::Watch) {
             return self
                 .submit(shared, batch, call, replies)
                 .unwrap_or_else(|Busy| self.wait_for_lock());

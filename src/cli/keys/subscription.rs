@@ -48,8 +48,9 @@ impl Subscription {
         let minor_version = info
             .split_once("quorumor_version:0.")
             .and_then(|(_, rest)| rest.split('.').next()?.parse::<u32>().ok());
-        let mut fallback =
-            query.suits_0_5().then(|| command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()));
+        let mut fallback = query
+            .is_supported_by_0_5()
+            .then(|| command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()));
         let protocol = match (minor_version, fallback.take_if(|_| minor_version == Some(5))) {
             (_, Some(subscribe)) => {
                 connection.query::<()>(&subscribe)?;

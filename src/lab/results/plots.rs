@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::point::{Conditions, Point};
-use crate::lab::results::record::{AVAILABLE_WITHIN, History, Measured, Observed, Route};
+use crate::lab::results::record::{AVAILABLE_WITHIN, DeliveryHop, History, Measured, Observed};
 use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::{Samples, milliseconds};
 use crate::protocol::overlay::Carrier;
@@ -213,7 +213,7 @@ impl Propagation {
     fn new(
         history: &History,
         index: usize,
-        routes: &[Route],
+        routes: &[DeliveryHop],
         name: &dyn Fn(usize) -> String,
     ) -> Option<Self> {
         let write = &history.writes[index];

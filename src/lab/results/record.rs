@@ -727,7 +727,7 @@ pub(crate) struct Observed {
     pub(crate) final_states: Vec<Option<NodeEnd>>,
     pub(crate) costs: Costs,
     /// How each write first came to each node, as far as the nodes have recorded it.
-    pub(crate) routes: Vec<Route>,
+    pub(crate) routes: Vec<DeliveryHop>,
     /// The live replicas of a shard, on average.
     pub(crate) copies: f64,
     /// Node names, by number. A node without an entry is called `n1`, `n2` and so on.
@@ -744,7 +744,7 @@ pub(crate) struct Observed {
 
 /// How a write first came to a node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Route {
+pub(crate) struct DeliveryHop {
     pub(in crate::lab) stamp: Stamp,
     pub(in crate::lab) from: usize,
     pub(in crate::lab) to: usize,
@@ -752,7 +752,7 @@ pub(crate) struct Route {
     pub(in crate::lab) carrier: Carrier,
 }
 
-impl Route {
+impl DeliveryHop {
     /// Converts the `arrivals` that node `to` recorded. `number` gives a sender's node number, and arrivals from
     /// senders without one are skipped.
     pub(in crate::lab) fn all(

@@ -17,7 +17,9 @@ use crate::lab::results::finished::Run;
 use crate::lab::results::footprint::Footprint;
 use crate::lab::results::hosts::Hosts;
 use crate::lab::results::placement::{Placement, ShardNodes};
-use crate::lab::results::record::{AVAILABLE_WITHIN, Measured, NodeEnd, Observed, Route, Trace};
+use crate::lab::results::record::{
+    AVAILABLE_WITHIN, DeliveryHop, Measured, NodeEnd, Observed, Trace,
+};
 use crate::lab::results::result::{Costs, Verdict, rounded};
 use crate::lab::results::saturation::LoadMeter;
 use crate::lab::results::staleness::Read;
@@ -339,7 +341,7 @@ fn evaluate_shards(
 }
 
 /// Returns how each write first came to each replica: from which node, and whether by a push or a round.
-fn collect_routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
+fn collect_routes(hosts: &impl Hosts, placement: &Placement) -> Vec<DeliveryHop> {
     let numbers: BTreeMap<_, _> =
         (0..hosts.size()).filter_map(|node| Some((hosts.id(node)?, node))).collect();
     let mut routes = Vec::new();
@@ -347,7 +349,7 @@ fn collect_routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
         placement.shards.iter().flat_map(|it| it.replicas.iter().map(|node| (it.id, *node)))
     {
         hosts.with_shard(node, shard, |shard, _| {
-            routes.extend(Route::all(node, shard.gossip().arrivals(), |id| {
+            routes.extend(DeliveryHop::all(node, shard.gossip().arrivals(), |id| {
                 numbers.get(&id).copied()
             }));
         });

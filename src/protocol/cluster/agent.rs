@@ -187,7 +187,7 @@ impl NodeAgent {
 
     /// Reads the table and the members from the control shard. Returns whether the table has changed.
     pub(crate) fn observe(&mut self, now: Time, control: &Shard) -> bool {
-        self.is_volatile = !control.state().keeps_records();
+        self.is_volatile = !control.state().has_journal();
         (self.level, self.wall) = (control.wire_level(), control.state().wall());
         self.incarnation = control.config().incarnation;
         self.up = control.peers().chain([self.me]).collect();

@@ -180,7 +180,7 @@ impl ReplicaAgent {
             .and_then(|it| own_replica_state(step.shard, it))
             .filter(|_| !self.mover.is_done());
         let Some(placement) = placement else { return ReplicaDisposition::Keep };
-        let (role, is_volatile) = (placement.role(me), !step.shard.state().keeps_records());
+        let (role, is_volatile) = (placement.role(me), !step.shard.state().has_journal());
         let created_in = *self.created_in.get_or_insert(draft.table.version);
         let was_emptied_since_creation = placement.emptied_in > Some(created_in);
         let has_had_log = step.shard.state().epoch() > Epoch(0);
@@ -293,7 +293,7 @@ fn own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<OwnRepl
     let has_writes = shard.store().has_data() && !shard.is_superseded();
     has_writes.then(|| OwnReplica {
         epoch: (!is_epoch_uncertain).then(|| shard.state().epoch()),
-        resumed_late_dots: shard.take_released(),
+        resumed_late_dots: shard.take_resumed_late_dots(),
     })
 }
 

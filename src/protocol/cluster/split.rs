@@ -115,7 +115,7 @@ pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, random: u64) -> Split<'
         Operation::Batch { operations, .. }
             if operations
                 .iter()
-                .any(|it| it.needs_store() || *it == Operation::Keys(Keys::Flush)) =>
+                .any(|it| it.needs_whole_store() || *it == Operation::Keys(Keys::Flush)) =>
         {
             Split::Refused(Failure::SpansShards)
         }

@@ -199,9 +199,9 @@ impl<'a> Step<'a> {
     /// Whether the step needs the whole store under the shard's lock. It is false only for a single operation or direct
     /// command that reads no keys but those that it names.
     #[inline]
-    pub(crate) fn needs_store(&self) -> bool {
+    pub(crate) fn needs_whole_store(&self) -> bool {
         match self {
-            Self::Operation(operation) => operation.needs_store(),
+            Self::Operation(operation) => operation.needs_whole_store(),
             Self::Command(arguments) => arguments.has(Flags::ANY_KEYS),
             _ => true,
         }
@@ -211,7 +211,7 @@ impl<'a> Step<'a> {
     pub(crate) fn spans_database(&self) -> bool {
         self.any(|step| match step {
             Self::Operation(operation) => {
-                operation.needs_store() || *operation == Operation::Keys(Keys::Flush)
+                operation.needs_whole_store() || *operation == Operation::Keys(Keys::Flush)
             }
             Self::Command(arguments) => arguments.is_flush(),
             step => matches!(step, Self::Flush { .. }),
@@ -457,7 +457,7 @@ impl<'a> Task<'a> {
         limit: &Limit,
         moment: Moment,
     ) -> Option<TaskResult> {
-        if self.step.is_write() || self.step.needs_store() {
+        if self.step.is_write() || self.step.needs_whole_store() {
             return None;
         }
         // Pass `Mode::Strong` to skip the `refusal` check. The origin is never used, because nothing is written.

@@ -88,7 +88,7 @@ impl Gossip {
                 if state.store_mut().repair(write.stamp, dot.seq, cell) {
                     self.repair.repaired_cells += 1;
                     state.touch(&cell.key);
-                    if state.keeps_records() {
+                    if state.has_journal() {
                         output.append.repaired(write.stamp, dot.seq, cell);
                         output.append.allow_split();
                     }

@@ -126,7 +126,7 @@ impl Eviction {
         let is_volatile = self.policy.is_volatile();
         if self.policy == EvictionPolicy::Never {
             return Usage { bytes, ..Usage::default() };
-        } else if !state.uses_memory(TARGET_PERCENT) {
+        } else if !state.uses_percent_of_limit(TARGET_PERCENT) {
             let live_keys = store.keys_live();
             let candidates = if is_volatile { store.keys_with_deadline() } else { live_keys };
             return Usage { bytes, live_bytes: bytes, live_keys, candidates, ..Usage::default() };
@@ -186,7 +186,9 @@ impl Eviction {
         now: Time,
         may_write: bool,
     ) -> Vec<Key> {
-        if self.policy == EvictionPolicy::Never || !may_write || !state.uses_memory(TARGET_PERCENT)
+        if self.policy == EvictionPolicy::Never
+            || !may_write
+            || !state.uses_percent_of_limit(TARGET_PERCENT)
         {
             self.pending.clear();
         }

@@ -253,7 +253,7 @@ impl Expiry {
     /// Whether this member, or another that waits for its claim, needs the memory of expired keys.
     fn is_urgent(&self, state: &Replicated) -> bool {
         let is_needed =
-            |deadline| deadline <= self.urgent_until || state.uses_memory(URGENT_PERCENT);
+            |deadline| deadline <= self.urgent_until || state.uses_percent_of_limit(URGENT_PERCENT);
         state.store().first_deadline().is_some_and(is_needed)
     }
 
@@ -421,7 +421,7 @@ impl Expiry {
         // Advance the claim's three parts in turn.
         let mut claim = self.own_claim.clone();
         claim.clock_floor = claim.clock_floor.max(bucket_floor(self.grace_cutoff(state)));
-        claim.urgent = state.uses_memory(URGENT_PERCENT);
+        claim.urgent = state.uses_percent_of_limit(URGENT_PERCENT);
         claim.held.join(&stable);
         if let Some(purgeable) = self.newly_purgeable(state, claims, log) {
             claim.purgeable.merge(&purgeable);
@@ -552,7 +552,7 @@ impl Expiry {
         output: &mut Output,
     ) {
         state.counters_mut().keys_expired += keys.len() as u64;
-        if state.keeps_records() {
+        if state.has_journal() {
             output.append.purged(&keys);
         }
         for (key, stamp) in keys {

@@ -216,7 +216,7 @@ impl Collection {
             return;
         }
         // Only durable dots may be reported, so ask for a sync of the others.
-        state.make_reportable(output);
+        state.request_durability(output);
         let Some(origin) = roster.active(peer) else { return };
         let peer_hash = self.reported(state, peer, origin).map(DigestHash::of).unwrap_or_default();
         let wants = (peer_hash != DigestHash::of(state.vector())).then_some(peer_hash);
@@ -235,14 +235,14 @@ impl Collection {
         wants: Option<DigestHash>,
         output: &mut Output,
     ) {
-        let hash = DigestHash::of(state.reportable());
+        let hash = DigestHash::of(state.durable_vector());
         let Some(link) =
             gossip.peers().live(peer).filter(|link| link.accepts_writes && link.sends_writes)
         else {
             return;
         };
         let known = known_hash.or(link.reported);
-        let vector = (known != Some(hash)).then(|| Digest(state.reportable().to_send()));
+        let vector = (known != Some(hash)).then(|| Digest(state.durable_vector().to_send()));
         if vector.is_none() && wants.is_none() {
             return;
         }
@@ -269,7 +269,7 @@ impl Collection {
             }
         }
         if let Some(known_hash) = wants {
-            state.make_reportable(output);
+            state.request_durability(output);
             self.send_report(state, gossip, peer, Some(known_hash), None, output);
         }
     }
@@ -313,7 +313,7 @@ impl Collection {
         }
         if self.cursor.is_none() {
             // Without peers no report is ever requested, so nothing else would update the reportable vector.
-            state.make_reportable(output);
+            state.request_durability(output);
             let Some(stable) = self.stable_dots(state, roster) else { return };
             let from = Dot { origin: Origin(0), seq: 0 };
             self.cursor = Some(ScanCursor { stable, from, has_reported: false });
@@ -380,7 +380,7 @@ impl Collection {
     /// Returns the dots that all members hold, including retired members with a backlog. Returns `None` if a report is
     /// missing, or lists dots that this node lacks.
     pub(crate) fn stable_dots(&self, state: &Replicated, roster: &Roster) -> Option<VersionVector> {
-        let mut stable = state.reportable().clone();
+        let mut stable = state.durable_vector().clone();
         #[cfg(test)]
         if state.has_injected_bug(InjectedBug::CollectsEarly) {
             return Some(stable);
@@ -520,7 +520,7 @@ mod tests {
         nodes.deliver();
         assert_eq!(nodes.conflicts, 1, "the first node sees the conflict");
         // The first node's report, which covers the delete and the writes, overtakes those writes.
-        let report = nodes.shards[0].state().reportable().clone();
+        let report = nodes.shards[0].state().durable_vector().clone();
         let report = Message::Report { vector: Some(Digest(report)), wants: None };
         nodes.in_flight = vec![(1, nodes.shards[0].state().sender().envelope(report))];
         nodes.in_flight.extend(writes);

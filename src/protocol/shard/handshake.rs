@@ -498,11 +498,11 @@ impl Shard {
             self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), is_join, output);
         }
         // Record a conflict for each key that survives a delete or an expiry at the peer.
-        self.state.count_survivors(removed_stamps, &kept, output);
+        self.state.record_surviving_keys(removed_stamps, &kept, output);
         let rewrites_journal = shrinks || running_resync.is_some_and(|resync| resync.is_resumed);
         self.state.end_join(vector, horizon, rewrites_journal, output);
         drop(multi_key_guard);
-        if !orphans.is_empty() && self.state.keeps_records() {
+        if !orphans.is_empty() && self.state.has_journal() {
             // Send no handshake until the orphans are durable. If a peer learned their dots and this node then crashed,
             // the next join would remove their cells as deleted.
             self.resync.await_sync(self.state.request_sync_token(output));

@@ -180,8 +180,8 @@ impl Shard {
     }
 
     /// Takes the dots of the late writes that this member has just begun to gossip again (`strong::late`).
-    pub(crate) fn take_released(&mut self) -> Vec<Dot> {
-        self.strong.take_released()
+    pub(crate) fn take_resumed_late_dots(&mut self) -> Vec<Dot> {
+        self.strong.take_resumed_late_dots()
     }
 }
 

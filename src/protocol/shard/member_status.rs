@@ -166,7 +166,7 @@ impl Shard {
             && self.gossip.has_target()
         {
             let is_unsynced = self.is_far_behind_a_member();
-            self.strong.set_unsynced(&self.state, is_unsynced, output);
+            self.strong.set_far_behind(&self.state, is_unsynced, output);
         }
     }
 
@@ -183,7 +183,7 @@ impl Shard {
             has_all_links: members.chain(self.peers()).all(|node| self.is_open_to(node)),
             has_members: self.roster.actives().count() > 1,
             has_data: !self.state.vector().is_empty(),
-            is_durable: self.state.keeps_records(),
+            is_durable: self.state.has_journal(),
             is_catching_up: self.state.integrity().is_resyncing()
                 || self.gossip.source().is_some()
                 || self.gossip.missing_dots(&self.state) > 0,
@@ -259,7 +259,7 @@ impl Shard {
         // In a partitioned cluster, a durable node that is down may return with data, so it keeps its place whatever
         // the control shard's mode is.
         let keeps_absent =
-            self.state.config().shard == ShardId::CONTROL && self.state.keeps_records();
+            self.state.config().shard == ShardId::CONTROL && self.state.has_journal();
         if nodes.is_empty()
             && !keeps_absent
             && startup.is_new()

@@ -38,7 +38,7 @@ use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::store::{NewCell, Store};
 use crate::protocol::strong::Strong;
 use crate::protocol::strong::event::StrongInput;
-use crate::protocol::strong::late::holds_orphans;
+use crate::protocol::strong::late::has_unmergeable_cells;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
@@ -395,7 +395,8 @@ impl Recovery {
         let mut state = Replicated::recovered(config, store, recovered);
         // Release 0.3.0 dropped the `left_out` flag when a resync began. So derive it again: it applies if the store
         // has a late write that cannot merge.
-        if had_data_before_resync == Some(true) && holds_orphans(&state, &hard_state.ledger) {
+        if had_data_before_resync == Some(true) && has_unmergeable_cells(&state, &hard_state.ledger)
+        {
             hard_state.require_resync();
         }
         let is_partial = had_data_before_resync == Some(false) && state.store().has_data();

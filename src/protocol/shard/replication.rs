@@ -35,8 +35,13 @@ impl Shard {
         output: &mut Output,
     ) -> bool {
         let is_supplied_by_log =
-            self.strong.log().supplies(&self.state, self.strong.hard_state(), now, peer, theirs)
-                && self.gossip.peers().live(peer).is_some_and(|link| !link.awaits_full_copy);
+            self.strong.log().supplies_all_missing_writes(
+                &self.state,
+                self.strong.hard_state(),
+                now,
+                peer,
+                theirs,
+            ) && self.gossip.peers().live(peer).is_some_and(|link| !link.awaits_full_copy);
         if is_supplied_by_log {
             self.run_strong(now, StrongInput::PeerBehind(peer), output);
         }
@@ -84,7 +89,7 @@ impl Shard {
         self.gossip.record_refused(peer, round, &refused);
         if let Some((captured, delta)) = complete {
             let unapplied =
-                Log::missing_writes(&self.state, self.strong.hard_state(), &captured.vector);
+                Log::log_dots_to_await(&self.state, self.strong.hard_state(), &captured.vector);
             if !unapplied.is_empty() {
                 self.run_strong(now, StrongInput::PeerAhead, output);
             } else if !self.state.has_all(&refused) {

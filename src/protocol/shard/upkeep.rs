@@ -205,7 +205,7 @@ impl Shard {
                 output,
             );
         }
-        self.state.make_reportable(output);
+        self.state.request_durability(output);
         let Some(stable) = self.collection.stable_dots(&self.state, &self.roster) else { return };
         let log = self.log_view(now);
         let cluster = ClusterView { gossip: &self.gossip, roster: &self.roster, log: &log };
@@ -238,7 +238,7 @@ impl Shard {
         if !folding.ensure_attempt(state, roster, &log_dependencies) {
             return;
         }
-        state.make_reportable(output);
+        state.request_durability(output);
         let stable = collection.stable_dots(state, roster);
         match stable
             .map_or(Step::Wait, |stable| folding.advance(state, roster, &log_dependencies, &stable))

@@ -17,15 +17,15 @@ use crate::protocol::wire::record::{Append, Begin};
 
 impl Replicated {
     /// Returns the dots that this node may report to others as durably held. Without a journal, that is all of them.
-    pub(crate) fn reportable(&self) -> &VersionVector {
-        if self.keeps_records() { &self.durable.vector } else { &self.vector }
+    pub(crate) fn durable_vector(&self) -> &VersionVector {
+        if self.has_journal() { &self.durable.vector } else { &self.vector }
     }
 
-    /// Requests a sync token, so that `reportable` returns the current vector once the token comes back. Does nothing
+    /// Requests a sync token, so that `durable_vector` returns the current vector once the token comes back. Does nothing
     /// if that vector is already durable, or if an earlier request is pending.
-    pub(crate) fn make_reportable(&mut self, output: &mut Output) {
+    pub(crate) fn request_durability(&mut self, output: &mut Output) {
         let needs_no_request = self.durable.vector == self.vector || self.durable.pending.is_some();
-        if self.keeps_records() && !needs_no_request {
+        if self.has_journal() && !needs_no_request {
             let token = self.request_sync_token(output);
             self.durable.pending = Some((token, self.vector.clone()));
         }
@@ -57,7 +57,7 @@ impl Replicated {
     /// Records a clean shutdown. No Lamport counter beyond the recorded one was used, so the next incarnation continues
     /// from it.
     pub(crate) fn record_clean_shutdown(&self, output: &mut Output) {
-        if self.keeps_records() {
+        if self.has_journal() {
             output.append.counter(self.lamport);
             output.append.end();
         }
@@ -65,7 +65,7 @@ impl Replicated {
 
     /// Appends the hard state to the journal.
     pub(crate) fn record_hard_state(&self, hard_state: &HardState, output: &mut Output) {
-        if self.keeps_records() {
+        if self.has_journal() {
             output.append.hard_state(hard_state);
         }
     }

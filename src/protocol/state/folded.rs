@@ -79,16 +79,15 @@ impl Replicated {
     /// origins. This node must hold all dots of the fold's cut. The merged cells and the marker are journaled
     /// atomically.
     pub(crate) fn apply_fold(&mut self, fold: Fold, output: &mut Output) {
-        let keeps_records = self.keeps_records();
+        let has_journal = self.has_journal();
         #[cfg(test)]
-        let keeps_records =
-            keeps_records && !self.has_injected_bug(super::InjectedBug::LosesMerges);
+        let has_journal = has_journal && !self.has_injected_bug(super::InjectedBug::LosesMerges);
         let mut marker = VersionVector::default();
         marker.insert(fold.parameters.marker);
         output.append.begin_unit();
         if fold.merges_cells() {
             self.store.merge_dropped(&fold, |stamp, seq, cell| {
-                if keeps_records {
+                if has_journal {
                     output.append.continue_unit();
                     output.append.cell(stamp, seq, COVERS_NO_DOTS, cell);
                 }

@@ -58,7 +58,7 @@ impl Replicated {
     }
 
     /// Whether the node uses at least this percentage of the memory limit.
-    pub(crate) fn uses_memory(&self, percent: usize) -> bool {
+    pub(crate) fn uses_percent_of_limit(&self, percent: usize) -> bool {
         self.config.memory_bytes_max.is_some_and(|limit| self.node_bytes() >= limit / 100 * percent)
     }
 

@@ -247,7 +247,7 @@ impl Replicated {
 
     /// Adds dots to the vector, and journals those that are new.
     fn merge_into_vector(&mut self, dots: &VersionVector, output: &mut Output) {
-        if self.keeps_records() {
+        if self.has_journal() {
             output.append.held(&dots.without(&self.vector));
         }
         self.vector.merge(dots);
@@ -355,7 +355,7 @@ impl Replicated {
     }
 
     /// Whether this replica has a journal.
-    pub(crate) fn keeps_records(&self) -> bool {
+    pub(crate) fn has_journal(&self) -> bool {
         self.config.durability != Durability::None
     }
 
@@ -419,7 +419,7 @@ impl Replicated {
             self.lamport,
             &mut self.vector,
         );
-        if !held.is_empty() && self.keeps_records() {
+        if !held.is_empty() && self.has_journal() {
             output.append.held(&held);
         }
     }

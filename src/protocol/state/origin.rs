@@ -28,7 +28,7 @@ impl Replicated {
     /// counters if needed.
     pub(crate) fn issue(&mut self, write: &Write, output: &mut Output) {
         (self.lamport, self.seq) = (write.stamp.lamport, write.last_dot().seq);
-        if self.keeps_records() {
+        if self.has_journal() {
             self.reserve_stamps(output);
             // The client's reply may have to wait until these records are durable.
             output.append.awaited = true;
@@ -50,7 +50,7 @@ impl Replicated {
         self.config.incarnation = incarnation_after(current.max(after), random);
         self.config.origin = Origin::of(self.config.node, self.config.incarnation);
         self.store.set_own_origin(self.config.origin);
-        if self.keeps_records() {
+        if self.has_journal() {
             self.export_incarnation(&mut output.append);
         }
         self.seq = 0;

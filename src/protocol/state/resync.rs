@@ -35,7 +35,7 @@ impl Replicated {
     /// Adds `held` to the horizon, and journals that. Call it before removing the tombstones with those dots.
     pub(crate) fn advance_horizon(&mut self, held: &VersionVector, output: &mut Output) {
         self.horizon.merge(held);
-        if self.keeps_records() {
+        if self.has_journal() {
             output.append.horizon(held);
         }
     }
@@ -86,14 +86,14 @@ impl Replicated {
     pub(crate) fn remove_cells(&mut self, key: &Key, dots: &VersionVector, output: &mut Output) {
         let cells = self.store.cells_of(key);
         let Some(greatest_stamp) = cells.iter().map(|(stamp, ..)| *stamp).max() else { return };
-        let keeps_records = self.keeps_records();
-        if keeps_records {
+        let has_journal = self.has_journal();
+        if has_journal {
             output.append.continue_unit();
             output.append.purged(&[(key.clone(), greatest_stamp)]);
         }
         self.store.purge(key, greatest_stamp);
         for (stamp, dot, cell) in cells.into_iter().filter(|(_, dot, _)| !dots.contains(*dot)) {
-            if keeps_records {
+            if has_journal {
                 output.append.continue_unit();
                 output.append.cell(stamp, dot.seq, COVERS_NO_DOTS, &cell);
             }
@@ -119,18 +119,18 @@ impl Replicated {
         self.resume_fold();
         if must_rewrite {
             self.rewrite_journal(output);
-        } else if self.keeps_records() {
+        } else if self.has_journal() {
             output.append.held(&self.vector);
             output.append.horizon(&self.horizon);
         }
-        if self.keeps_records() {
+        if self.has_journal() {
             output.append.resynced();
         }
     }
 
     /// Rewrites the whole state to the journal. A restart before the next [`Self::end_join`] resumes the resync.
     pub(crate) fn rewrite_journal(&self, output: &mut Output) {
-        if !self.keeps_records() {
+        if !self.has_journal() {
             return;
         }
         output.append.begin_unit();

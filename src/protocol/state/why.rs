@@ -142,7 +142,7 @@ impl Replicated {
     ///
     /// `kept` has the dots that the peer had not seen. `removed` lists the keys from which the join removed live cells,
     /// each with the highest stamp removed, which is reported as the loser.
-    pub(crate) fn count_survivors(
+    pub(crate) fn record_surviving_keys(
         &mut self,
         removed: Vec<(Key, Stamp)>,
         kept: &VersionVector,

@@ -291,8 +291,8 @@ impl Cells {
     /// Whether a read can use this order without building it first. `elements` is the number of live list elements.
     pub(super) fn has_order(&self, by: Order, elements: usize) -> bool {
         let Form::Many(many) = &self.0 else { return true };
-        // `Order::Place` is the order of list elements. If none is a tombstone, `list` already has that order.
-        (by == Order::Place && many.list.len() == elements) || many.orders.has(by)
+        // `Order::List` is the order of list elements. If none is a tombstone, `list` already has that order.
+        (by == Order::List && many.list.len() == elements) || many.orders.has(by)
     }
 
     /// Iterates in order over the live list elements. `live_count` is their number, which shows whether there are
@@ -302,7 +302,7 @@ impl Cells {
             Form::Few(few) => return (few.len() == live_count).then(|| Range::Few(few.iter())),
             Form::Many(many) if many.list.len() == live_count => (&many.list, &many.places),
             Form::Many(many) => {
-                (many.orders.get(Order::Place, self.iter_with_places()), &many.places)
+                (many.orders.get(Order::List, self.iter_with_places()), &many.places)
             }
         };
         Some(Range::Many(order.range(Bound::Unbounded, Bound::Unbounded), places))

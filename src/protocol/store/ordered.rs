@@ -46,7 +46,7 @@ impl<'a> Ordered<'a> {
             // An order by hash has the members of all types, grouped by role.
             let span = match by {
                 Order::Hash | Order::Slice(_) => names.count_before(&from)..names.count_before(&to),
-                Order::Place | Order::Score | Order::Name => 0..names.len(),
+                Order::List | Order::Score | Order::Name => 0..names.len(),
             };
             return Self(Form::Many { names, cells, span });
         }

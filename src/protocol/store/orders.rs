@@ -28,7 +28,7 @@ use crate::protocol::model::role::Role;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::protocol) enum Order {
     /// List elements, by their position in the list, not by their place in the key's storage.
-    Place,
+    List,
     /// Members of a sorted set, by their scores, and those of one score by name.
     Score,
     /// Fields of a hash and members of sets, by the hashes of their names.
@@ -42,7 +42,7 @@ pub(in crate::protocol) enum Order {
 }
 
 /// The orders other than slices, in the order of `Orders::whole`.
-const WHOLE_ORDERS: [Order; 4] = [Order::Place, Order::Score, Order::Hash, Order::Name];
+const WHOLE_ORDERS: [Order; 4] = [Order::List, Order::Score, Order::Hash, Order::Name];
 
 /// Into how many slices the order by hash is divided.
 const SLICES: u8 = 64;
@@ -216,7 +216,7 @@ fn sort_key(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
     }
     let value = cell.content.value()?;
     match (by, role) {
-        (Order::Place, Role::List) => Some(Field::new(field)),
+        (Order::List, Role::List) => Some(Field::new(field)),
         (Order::Score, Role::Sorted) => {
             Some(Field::new(&Edge::At(role::name(field)).sort_key(role::score(value))))
         }

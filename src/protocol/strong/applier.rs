@@ -8,7 +8,7 @@
 //! the call's *requester*, the client or peer that waits for it. The other voters cache the outcomes, in case the
 //! proposer skips the slot and asks for them (`recall`).
 
-use super::Batch;
+use super::RestoreBatch;
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
 use crate::protocol::lifecycle::restore::Restored;
@@ -273,14 +273,14 @@ impl Applier<'_> {
         ) {
             self.writer.merge(write, self.output);
         }
-        if self.writer.state.keeps_records() {
+        if self.writer.state.has_journal() {
             self.writer.state.reserve_stamps(self.output);
         }
         Answer::Ok
     }
 
     /// Applies a decided batch of a restore, one key at a time.
-    fn apply_restore(&mut self, batch: &Batch) -> Outcome {
+    fn apply_restore(&mut self, batch: &RestoreBatch) -> Outcome {
         let (mut counts, mut written) = (Restored::default(), None);
         for cells in batch.keys() {
             if let Some(cells) = batch.restore(
@@ -292,7 +292,7 @@ impl Applier<'_> {
                 written = self.write_log(cells);
             }
         }
-        Outcome::answered(Batch::answer(&counts)).with(written)
+        Outcome::answered(RestoreBatch::answer(&counts)).with(written)
     }
 
     /// Sets the log's time back, and writes the deletes and adjusted deadlines that this requires.
@@ -339,7 +339,7 @@ impl Applier<'_> {
             self.push_to_non_voters(&write);
             self.writer.merge(write, self.output);
         }
-        if written.is_some() && self.writer.state.keeps_records() {
+        if written.is_some() && self.writer.state.has_journal() {
             self.writer.state.reserve_stamps(self.output);
         }
         written

@@ -3,12 +3,12 @@
 //! The library asks every voter to record each slot, and broadcasts each decision. With 3 voters that takes 6 packets
 //! and 3 syncs, although a write needs only 2 of each. So while slots run back to back:
 //! - The primary asks only the *quorum*: the backups whose replies decided the previous slot. It delays the other
-//!   requests, and drops them once the slot is decided. Every `PROBE_SLOTS` slots it asks all backups.
+//!   requests, and drops them once the slot is decided. Every `ASK_ALL_INTERVAL_SLOTS` slots it asks all backups.
 //! - It sends a decision at once to backups with recently active clients. The others get it with their next message.
 //!
 //! Invariants:
 //! - Messages are only delayed or dropped, as by a network, so safety is unaffected.
-//! - No delay exceeds [`HELD_MAX`]. If a backup in the quorum fails, one slot takes that much longer, and the primary
+//! - No delay exceeds [`DELAY_MAX`]. If a backup in the quorum fails, one slot takes that much longer, and the primary
 //!   asks all backups for the slot after such a slow one. Where links or disks make every slot that slow, it therefore
 //!   always asks all.
 //! - No decision is dropped. If the primary dies with unsent decisions, the voters recover them from the quorum.
@@ -24,7 +24,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
 /// The longest delay of a message: more than a slot takes on a LAN, and well below the takeover timeout.
-pub(super) const HELD_MAX: Duration = Duration::from_millis(5);
+pub(super) const DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// The most bytes of delayed decisions per backup. Beyond this, an extra packet costs comparatively little.
 const DELAYED_BYTES_MAX: usize = 16 << 10;
@@ -36,7 +36,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(1);
 pub(super) const BUSY_SLOTS: u32 = 16;
 
 /// The interval, in slots, at which all backups are asked, because another one may have become faster.
-pub(super) const PROBE_SLOTS: u64 = 128;
+pub(super) const ASK_ALL_INTERVAL_SLOTS: u64 = 128;
 
 /// How long a backup counts as having waiting clients, after it last forwarded a write or asked for a read.
 const CLIENT_WAIT_TIME: Duration = Duration::from_millis(100);
@@ -48,7 +48,7 @@ pub(super) struct Batching {
     slot: Option<(u64, Time)>,
     /// When the previous slot was decided.
     last_decided_at: Option<Time>,
-    /// Whether the previous slot took `HELD_MAX` or longer.
+    /// Whether the previous slot took `DELAY_MAX` or longer.
     was_slow: bool,
     back_to_back_slots: u32,
     /// The backups of the latest slot, and briefly those of earlier slots.
@@ -117,7 +117,7 @@ impl Batching {
     /// Records a decision, and drops the delayed requests for its slot.
     pub(super) fn on_decided(&mut self, now: Time, slot: u64) {
         if let Some((_, began)) = self.slot.take_if(|(in_flight, _)| *in_flight <= slot) {
-            (self.last_decided_at, self.was_slow) = (Some(now), now.since(began) >= HELD_MAX);
+            (self.last_decided_at, self.was_slow) = (Some(now), now.since(began) >= DELAY_MAX);
             self.backups.values_mut().for_each(|backup| backup.request = None);
         }
     }
@@ -152,10 +152,11 @@ impl Batching {
         if !self.is_in_flight(slot) {
             self.begin_slot(now, slot);
         }
-        let may_delay = self.may_delay_messages(now, slot) && !slot.is_multiple_of(PROBE_SLOTS);
+        let may_delay =
+            self.may_delay_messages(now, slot) && !slot.is_multiple_of(ASK_ALL_INTERVAL_SLOTS);
         let backup = self.backups.entry(to).or_default();
         if may_delay && !backup.is_in_quorum(slot) {
-            backup.request = Some((now + HELD_MAX, message));
+            backup.request = Some((now + DELAY_MAX, message));
             return [None, None];
         }
         [Some(message), backup.decisions.pop().map(|(_, decision)| decision)]
@@ -174,7 +175,7 @@ impl Batching {
         if !may_delay || backup.has_waiting_clients(now) || !backup.has_room(&message) {
             return Some(message);
         }
-        backup.decisions.push((now + HELD_MAX, message));
+        backup.decisions.push((now + DELAY_MAX, message));
         None
     }
 
@@ -214,7 +215,7 @@ impl Batching {
     /// Whether messages about this slot may be delayed: the primary is busy, and neither this slot nor the last is
     /// slow.
     fn may_delay_messages(&self, now: Time, slot: u64) -> bool {
-        let is_quick = |(in_flight, began)| in_flight == slot && now.since(began) < HELD_MAX;
+        let is_quick = |(in_flight, began)| in_flight == slot && now.since(began) < DELAY_MAX;
         let is_busy = self.back_to_back_slots >= BUSY_SLOTS;
         is_busy && !self.was_slow && self.slot.is_some_and(is_quick)
     }

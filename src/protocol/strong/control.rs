@@ -124,7 +124,7 @@ impl Control {
     pub(crate) fn end_merging(&mut self, cx: &mut Context<'_>) {
         if cx.hard_state.end_merging() {
             // The operator has chosen the mode, so `--consistency` must not start another switch.
-            self.switch.forget_start();
+            self.switch.drop_flag_requests();
             let number = cx.view().generation();
             cx.state
                 .notify(Notice::Info(format!("recovery complete: this is generation {number}")));

@@ -229,7 +229,7 @@ impl InputHandler<'_> {
     /// Carries out one follow-up that a step has queued.
     fn follow_up(&mut self, next: FollowUp) {
         match next {
-            FollowUp::SendDurably(to, message) if self.state.keeps_records() => {
+            FollowUp::SendDurably(to, message) if self.state.has_journal() => {
                 self.log.send_durably(self.state, to, message, self.output)
             }
             FollowUp::Send(to, message) | FollowUp::SendDurably(to, message) => {

@@ -95,7 +95,7 @@ pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState)
     if hard_state.left_out
         || has_collected_late_deletes
         || has_missed_legacy_epoch
-        || holds_orphans(state, ledger)
+        || has_unmergeable_cells(state, ledger)
     {
         return hard_state.require_resync();
     }
@@ -132,7 +132,7 @@ fn has_invalid_fold(cx: &Context<'_>) -> bool {
 }
 
 /// Whether the store has a late cell that cannot merge. A resync sets such cells aside as orphans.
-pub(crate) fn holds_orphans(state: &Replicated, ledger: &Ledger) -> bool {
+pub(crate) fn has_unmergeable_cells(state: &Replicated, ledger: &Ledger) -> bool {
     let dots = beyond_base(state, ledger);
     let mut cells = state.store().cells_among(&dots);
     cells.any(|(stamp, cell)| is_late(ledger, stamp, &cell) && !ledger.can_merge(stamp, &cell))
@@ -253,7 +253,7 @@ impl LateWrites {
 
     /// Takes `resumed_late_dots`. Another replica must have these dots before it serves this node's clients, or the
     /// clients would miss their own writes.
-    pub(crate) fn take_released(&mut self) -> Vec<Dot> {
+    pub(crate) fn take_resumed_late_dots(&mut self) -> Vec<Dot> {
         std::mem::take(&mut self.resumed_late_dots)
     }
 

@@ -85,7 +85,7 @@ pub(crate) use log::STEP_MILLISECONDS_MIN;
 
 pub use log::{LogRecords, StrongStatus, VoterStatus};
 pub(crate) use recall::is_consensus;
-pub(crate) use restoring::Batch;
+pub(crate) use restoring::RestoreBatch;
 pub use service::Posture;
 
 #[deprecated(note = "renamed to `InitialConfig`")]
@@ -136,13 +136,13 @@ impl Strong {
     }
 
     /// Durably records whether this member has begun a long catch-up and is still far behind.
-    pub(crate) fn set_unsynced(
+    pub(crate) fn set_far_behind(
         &mut self,
         state: &Replicated,
         is_far_behind: bool,
         output: &mut Output,
     ) {
-        if self.hard_state.set_unsynced(is_far_behind) {
+        if self.hard_state.set_far_behind(is_far_behind) {
             state.record_hard_state(&self.hard_state, output);
         }
     }
@@ -154,7 +154,7 @@ impl Strong {
 
     /// Once this member has resumed serving after late writes, takes the last dot of each origin of those writes. The
     /// router then sends this node's clients only to replicas that have these dots.
-    pub(crate) fn take_released(&mut self) -> Vec<Dot> {
-        self.control.late.take_released()
+    pub(crate) fn take_resumed_late_dots(&mut self) -> Vec<Dot> {
+        self.control.late.take_resumed_late_dots()
     }
 }

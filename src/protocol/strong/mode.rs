@@ -26,7 +26,7 @@ pub(crate) use flag::{
     LEAVE_OUT_AFTER, SwitchBlocker, cancel_requests, flag_declaration, inherit_flag,
     is_flag_pending, is_switching, split_warning,
 };
-pub(crate) use requests::conclude;
+pub(crate) use requests::answer_if_finished;
 pub(crate) use switch::receive_fence;
 
 /// One member's in-memory state of mode switches.

@@ -145,7 +145,7 @@ impl Orphans {
 
     /// A join may produce very many orphans, so their records may be split over several atomic journal writes.
     fn store_and_journal(&mut self, state: &mut Replicated, orphan: Orphan, output: &mut Output) {
-        if state.keeps_records() {
+        if state.has_journal() {
             output.append.continue_unit();
             output.append.orphan(&orphan);
             output.append.allow_split();
@@ -163,7 +163,7 @@ impl Orphans {
 
     /// Discards all orphans, applied or not.
     pub(super) fn dismiss_all(&mut self, state: &mut Replicated, output: &mut Output) {
-        if std::mem::take(self).count() > 0 && state.keeps_records() {
+        if std::mem::take(self).count() > 0 && state.has_journal() {
             output.append.dismissed();
         }
         state.charge_orphans(0);

@@ -34,13 +34,13 @@ const CELL_BYTES_EXTRA: usize = 32;
 
 /// Live cells of a backup with their original dots, ordered by key and field.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Batch {
+pub(crate) struct RestoreBatch {
     cells: Vec<(Dot, CellWrite)>,
     /// Whether this is a later part of the key that the previous batch created.
     pub(crate) continues: bool,
 }
 
-impl Batch {
+impl RestoreBatch {
     /// Builds the next batch from the front of a backup's `cells`, or the parts of one large key. Also returns how many
     /// of `cells` it has covered, which the caller removes. Tombstones are not restored, but counted in `counts`.
     pub(crate) fn take(

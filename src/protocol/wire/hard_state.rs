@@ -172,7 +172,7 @@ impl HardState {
     }
 
     /// Sets `is_unsynced`, and returns whether it changed.
-    pub(crate) fn set_unsynced(&mut self, is_unsynced: bool) -> bool {
+    pub(crate) fn set_far_behind(&mut self, is_unsynced: bool) -> bool {
         std::mem::replace(&mut self.is_unsynced, is_unsynced) != is_unsynced
     }
 

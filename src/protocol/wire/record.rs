@@ -673,7 +673,7 @@ fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, R
         KIND_HARD_STATE => {
             let mut rest = body;
             let mut hard_state: HardState = msgpack::take(&mut rest)?;
-            hard_state.set_unsynced(!rest.is_empty() && decode_body(rest)?);
+            hard_state.set_far_behind(!rest.is_empty() && decode_body(rest)?);
             Record::HardState(Box::new(hard_state))
         }
         KIND_APPLIED => Record::Applied(decode_body(body)?),

@@ -96,7 +96,7 @@ impl WritePath<'_> {
             has_new_cell = true;
             // A filler only uses up a dot. It is never stored, so it is journaled like a cell that has lost.
             if role::is_filler(&cell) {
-                if self.state.keeps_records() {
+                if self.state.has_journal() {
                     output.append.lost(stamp, dot.seq, covers, &cell.key, &cell.field, &cell.seen);
                 }
                 continue;
@@ -122,9 +122,9 @@ impl WritePath<'_> {
         let CellDetails { stamp, dot, event_code, is_last, is_join, .. } = details;
         // If the key has expired and may be purged, drop its old cells first.
         self.expiry.clear(self.state, self.gossip, &cell.key, output);
-        let keeps_records = self.state.keeps_records();
+        let has_journal = self.state.has_journal();
         let record =
-            keeps_records.then(|| TentativeRecord::append(details, &cell, &mut output.append));
+            has_journal.then(|| TentativeRecord::append(details, &cell, &mut output.append));
         let CellWrite { key, field, content, seen } = cell;
         let change = self.state.emits_changes().then(|| {
             let change = Change::hinted(event_code, &field, &content, is_last);

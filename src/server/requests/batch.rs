@@ -210,11 +210,11 @@ impl<'a> Batch<'a> {
                 && !guard.is_short_of_space())
     }
 
-    /// Answers a read from the replica's own data. A read of keys that it does not name (`needs_store`) takes the lock.
+    /// Answers a read from the replica's own data. A read of keys that it does not name (`needs_whole_store`) takes the lock.
     #[inline]
     fn read_locally(&mut self, local: BatchReplica<'a>, task: &Task<'_>) -> Result<Outcome, Busy> {
         let read = |reader: &Reader, limit: &Limit, now| task.read(reader, limit, moment_at(now));
-        if !task.step.needs_store()
+        if !task.step.needs_whole_store()
             && let Some(performed) = self.read(local, || task.stored_keys(), read)?
         {
             return Ok(performed.into());

@@ -138,7 +138,7 @@ impl Query {
     }
 
     /// Whether a node that runs 0.5.0 can serve this query. That release has no mirrors, and watches only database 0.
-    pub(crate) fn suits_0_5(&self) -> bool {
+    pub(crate) fn is_supported_by_0_5(&self) -> bool {
         !self.is_mirror() && self.database == Database::DEFAULT
     }
 

@@ -72,7 +72,7 @@ impl Remote {
         let batch = match self.host.net().level(self.peer) {
             None => None,
             Some(LEVEL_25..) => self.read().await,
-            Some(LEVEL_24) if self.query.suits_0_5() => self.read_0_5().await,
+            Some(LEVEL_24) if self.query.is_supported_by_0_5() => self.read_0_5().await,
             Some(_) => Some(Batch::ended(format!(
                 "shard {shard} is on a node of an older release; upgrade it"
             ))),

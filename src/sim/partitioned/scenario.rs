@@ -208,7 +208,7 @@ impl Scenario {
         setup.draw_delays(plan);
         if *starts_unformed {
             // Two seed nodes on different sides of a cut could each start a cluster, so use only one.
-            setup.seeds = 1;
+            setup.seed_nodes = 1;
         }
         builder.script
     }

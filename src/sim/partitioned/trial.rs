@@ -286,10 +286,10 @@ impl Trial<'_, PartitionedChecker<'_>> {
         // Other nodes may dial a node once it has durably joined the cluster.
         for node in nodes.clone() {
             let has_joined = |control: Shard| control.members().count() > 1;
-            if !self.world.nodes[node].is_known
+            if !self.world.nodes[node].is_dialable
                 && self.world.durable_copy(node, CONTROL).is_some_and(has_joined)
             {
-                self.world.nodes[node].is_known = true;
+                self.world.nodes[node].is_dialable = true;
                 self.world.reevaluate_links_of(node);
             }
         }

@@ -283,7 +283,7 @@ fn is_allowed_keyless(command: &Command) -> bool {
         "time",
         "unwatch",
     ];
-    !command.is_operation()
+    !command.becomes_task()
         && (NAMES.contains(&command.name) || CONTAINERS.contains(&command.container()))
 }
 
@@ -378,7 +378,7 @@ impl Session {
                 Verb::Select => {
                     tools::parse_database(arguments.at(1)).map(Planned::Select).map_err(Vec::from)
                 }
-                _ if command.is_operation() => {
+                _ if command.becomes_task() => {
                     scripts::script_of(shared, Call { command, arguments })
                         .map(Planned::Step)
                         .map_err(|error| error.text(command.name))

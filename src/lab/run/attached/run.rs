@@ -23,7 +23,7 @@ use crate::lab::plan::point::Point;
 use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::workload::PlannedWrite;
 use crate::lab::results::finished::Run;
-use crate::lab::results::record::{Measured, NodeEnd, Observed, ReachedBy, Recorder, Route};
+use crate::lab::results::record::{DeliveryHop, Measured, NodeEnd, Observed, ReachedBy, Recorder};
 use crate::lab::results::result::Costs;
 use crate::lab::results::result::rounded;
 use crate::lab::results::staleness::Read;
@@ -182,7 +182,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         write_count: usize,
         peer_count: usize,
         recorder: &Recorder,
-    ) -> (Vec<Option<NodeEnd>>, Vec<Route>) {
+    ) -> (Vec<Option<NodeEnd>>, Vec<DeliveryHop>) {
         for probe_write in load.arrivals.writes.iter().filter(|it| it.write < write_count) {
             recorder.amend(probe_write.write, |trace| {
                 trace.dot = Some((probe_write.shard, probe_write.dot))
@@ -211,7 +211,7 @@ impl<R: MemberRpc> Runner<'_, R> {
             final_states[*peer] =
                 Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint });
             for shard in &records.shards {
-                routes.extend(Route::all(*peer, &shard.arrivals, |id| {
+                routes.extend(DeliveryHop::all(*peer, &shard.arrivals, |id| {
                     ids.iter().position(|peer_id| *peer_id == id)
                 }));
             }

@@ -169,7 +169,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns the store, for access beyond single keys. It is `None` for a read without the shard's lock, so a read
-    /// may rely on it only if it declares `needs_store`.
+    /// may rely on it only if it declares `needs_whole_store`.
     pub(in crate::protocol::command) fn store(&self) -> Option<&'a Store> {
         self.store
     }

@@ -42,9 +42,9 @@ impl Operation<'_> {
                 Extent::Named(names.len())
             }
 
-            Self::Lists(Lists::Index(..)) => Extent::Ordered(Order::Place, 1),
+            Self::Lists(Lists::Index(..)) => Extent::Ordered(Order::List, 1),
             Self::Lists(Lists::Range(_, start, end)) => {
-                ordered_extent(Order::Place, range_length(*start, *end))
+                ordered_extent(Order::List, range_length(*start, *end))
             }
             Self::Sorted(Sorted::Rank { .. } | Sorted::Count(_, By::Score(..))) => {
                 Extent::Ordered(Order::Score, 0)

@@ -182,7 +182,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Whether the operation reads keys that it does not name.
-    pub(super) fn needs_store(&self) -> bool {
+    pub(super) fn needs_whole_store(&self) -> bool {
         matches!(self, Self::Size | Self::Random | Self::All { .. } | Self::Scan { .. })
     }
 

@@ -336,10 +336,10 @@ impl<'a> Operation<'a> {
     }
 
     /// Whether the operation reads keys that it does not name, as `SCAN` and `DBSIZE` do.
-    pub(crate) fn needs_store(&self) -> bool {
+    pub(crate) fn needs_whole_store(&self) -> bool {
         match self {
-            Self::Keys(operation) => operation.needs_store(),
-            Self::Batch { operations, .. } => operations.iter().any(Self::needs_store),
+            Self::Keys(operation) => operation.needs_whole_store(),
+            Self::Batch { operations, .. } => operations.iter().any(Self::needs_whole_store),
             _ => false,
         }
     }
@@ -416,7 +416,7 @@ pub fn execute(
 /// Executes a read without the shard's lock. Returns [`None`] for a write, and for a read that needs more than the keys
 /// that it names, such as a scan. Those must go through [`execute`].
 pub fn read(reader: &Reader, operation: &Operation<'_>, moment: Moment) -> Option<Answer> {
-    if operation.is_write() || operation.needs_store() {
+    if operation.is_write() || operation.needs_whole_store() {
         return None;
     }
     // Pass `Mode::Strong` to skip the `needs_order` check. The origin is never used, because nothing is written.

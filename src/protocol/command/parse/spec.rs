@@ -348,7 +348,7 @@ impl Movable {
 
 impl Command {
     /// Whether the command becomes a task for a shard: an `Operation`, a direct command or a script.
-    pub(crate) fn is_operation(&self) -> bool {
+    pub(crate) fn becomes_task(&self) -> bool {
         self.parser.is_some() || matches!(self.run, Some(Run::Direct(_) | Run::Eval { .. }))
     }
 

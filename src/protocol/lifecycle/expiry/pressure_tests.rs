@@ -97,7 +97,7 @@ fn live_data_below_the_limit_retires_nobody() {
     let mut cluster = cluster_with_memory_limit(Mode::Eventual);
     cluster.stop(2);
     let mut number = 0;
-    while !cluster.shard(0).state().uses_memory(90) {
+    while !cluster.shard(0).state().uses_percent_of_limit(90) {
         number += 1;
         cluster.set(0, &format!("key{number}"), LONG_TTL_SECONDS);
     }

@@ -37,7 +37,7 @@ impl Collection {
     /// Whether the node evicts keys and is close to its memory limit, so that their tombstones must be collected
     /// quickly.
     pub(crate) fn is_urgent(state: &Replicated) -> bool {
-        state.can_evict() && state.uses_memory(URGENT_PERCENT)
+        state.can_evict() && state.uses_percent_of_limit(URGENT_PERCENT)
     }
 
     /// Returns the time between two collection steps.
@@ -74,7 +74,7 @@ impl Collection {
 
     /// Returns how long a member may be absent at the current memory pressure, or `None` without pressure.
     fn absence_max(&self, state: &Replicated) -> Option<Duration> {
-        if !state.uses_memory(RETIRE_PERCENT) {
+        if !state.uses_percent_of_limit(RETIRE_PERCENT) {
             return None;
         }
         // `keys_live` includes expired keys that are not purged yet, and `keys_shown` does not.

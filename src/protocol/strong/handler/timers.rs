@@ -145,7 +145,7 @@ impl InputHandler<'_> {
                     reaches_voters,
                 )
             });
-            still_pending.extend(self.step(|_, cx| mode::conclude(cx, request, outcome)));
+            still_pending.extend(self.step(|_, cx| mode::answer_if_finished(cx, request, outcome)));
         }
         self.control.switch.put_back(still_pending);
         // These are separate steps, because each must see this node's own reply to the one before. A message to this

@@ -25,7 +25,7 @@ use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 
-use crate::protocol::strong::restoring::Batch;
+use crate::protocol::strong::restoring::RestoreBatch;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Call, CallRef, Entry, Phase, StrongEpoch, log_origin};
@@ -51,7 +51,7 @@ pub(crate) enum Action<'a> {
     /// A client's task.
     Operate(Task<'a>),
     /// Keys from a backup.
-    Restore(Batch),
+    Restore(RestoreBatch),
     /// Writes that missed the switch to strong mode.
     Merge(LateBatch),
 }
@@ -374,7 +374,7 @@ pub(crate) fn decode_entry(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>),
     // Only the first call of a script in an entry carries its code.
     let mut code = SharedCode::default();
     let actions = calls.iter().map(|call| {
-        if let Some(batch) = Batch::decode(call.operation) {
+        if let Some(batch) = RestoreBatch::decode(call.operation) {
             return Ok(Action::Restore(batch));
         }
         if let Some(batch) = LateBatch::decode(call.operation) {

@@ -116,7 +116,7 @@ impl Log {
     /// If this voter follows the log, and a peer's vector has dots of the log that it has yet to apply, returns all of
     /// the log's dots up to the peer's last. Otherwise the result is empty. The caller must not merge the peer's vector
     /// until the log has brought these dots.
-    pub(crate) fn missing_writes(
+    pub(crate) fn log_dots_to_await(
         state: &Replicated,
         hard_state: &HardState,
         theirs: &VersionVector,

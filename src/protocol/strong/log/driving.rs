@@ -131,7 +131,7 @@ impl Log {
         RecordBatch { number, replace, needs_sync_now, records }: RecordBatch,
         output: &mut Output,
     ) -> Vec<GroupOutput> {
-        if !state.keeps_records() {
+        if !state.has_journal() {
             return self.report_durable(now, number);
         }
         Self::journal_consensus_records(number, replace, &records, output);

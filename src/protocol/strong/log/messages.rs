@@ -97,7 +97,7 @@ impl Log {
         strong_message: StrongMessage,
         output: &mut Output,
     ) {
-        if !state.keeps_records() {
+        if !state.has_journal() {
             return self.send_message(state, to, strong_message, output);
         }
         if self.syncs.waiting_messages.len() >= WAITING_MESSAGES_MAX {

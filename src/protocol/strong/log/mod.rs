@@ -42,7 +42,7 @@ pub use recording::LogRecords;
 pub(super) use recording::parts;
 pub use status::{StrongStatus, VoterStatus};
 #[cfg(test)]
-pub(super) use tail::{LONG_TAIL_BYTES, RECORDS_BYTES_MAX};
+pub(super) use tail::{LONG_TAIL_BYTES, OVERFULL_TAIL_BYTES};
 pub(crate) use time::{ClockProbe, STEP_MILLISECONDS_MIN, linked_voters};
 
 use std::sync::Arc;
@@ -256,7 +256,7 @@ impl Log {
         self.role.stop((number + 1, Vec::new()));
         self.pending.clear();
         self.syncs.waiting_records.clear();
-        if state.keeps_records() {
+        if state.has_journal() {
             let replaces_earlier_records = true;
             output.append.group(number + 1, replaces_earlier_records, &[]);
         }

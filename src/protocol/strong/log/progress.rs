@@ -146,7 +146,7 @@ impl Log {
 
     /// Whether the log supplies all the writes that `peer`, whose vector is `theirs`, is missing. The peer would then
     /// discard a delta (see [`Self::filter_gossiped_writes`]).
-    pub(crate) fn supplies(
+    pub(crate) fn supplies_all_missing_writes(
         &self,
         state: &Replicated,
         hard_state: &HardState,

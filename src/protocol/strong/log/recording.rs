@@ -69,7 +69,7 @@ pub(crate) fn parts(records: &[Bytes]) -> Vec<&[Bytes]> {
 impl Log {
     /// Records the applied marker.
     pub(super) fn record_applied(state: &Replicated, hard_state: &HardState, output: &mut Output) {
-        if state.keeps_records() {
+        if state.has_journal() {
             output.append.applied(hard_state.applied());
         }
     }

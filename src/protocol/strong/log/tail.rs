@@ -32,7 +32,7 @@ const FULL_TAIL_SLOTS: u64 = 2 * LONG_TAIL_SLOTS;
 const FULL_TAIL_BYTES: usize = 4 * LONG_TAIL_BYTES;
 
 /// The bytes of an overfull tail: twice those of a full one.
-pub(crate) const RECORDS_BYTES_MAX: usize = 2 * FULL_TAIL_BYTES;
+pub(crate) const OVERFULL_TAIL_BYTES: usize = 2 * FULL_TAIL_BYTES;
 
 /// Under a memory limit, the bytes of all tails when they are long, and when they are full. The consensus library holds
 /// about as much again.
@@ -114,7 +114,7 @@ impl Log {
         let is_beyond_share = |group: &Group| {
             group.records_bytes() >= long_tail_bytes(state) && full_shares_used(state, group) >= 2
         };
-        self.tail_bytes() > RECORDS_BYTES_MAX || self.group().is_some_and(is_beyond_share)
+        self.tail_bytes() > OVERFULL_TAIL_BYTES || self.group().is_some_and(is_beyond_share)
     }
 }
 

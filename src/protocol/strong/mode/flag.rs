@@ -241,7 +241,7 @@ impl Switch {
                 }
             }
             (FlagChange::Requested(request), _) if !is_open_request(cx.view(), &request) => {
-                self.forget_start();
+                self.drop_flag_requests();
                 FlagChange::Settled
             }
             // This node has a log before it knows of any member, so it has begun strong mode on its own. It replaces no

@@ -460,7 +460,7 @@ impl Switch {
     }
 
     /// Drops the requests that `request_for_flag` has queued.
-    pub(crate) fn forget_start(&mut self) {
+    pub(crate) fn drop_flag_requests(&mut self) {
         self.requests.waiting.retain(|request| request.requester != SwitchRequester::OwnFlag);
     }
 
@@ -506,7 +506,7 @@ fn are_handshaking(view: View<'_>, refused: &Switched) -> bool {
 }
 
 /// Answers a request that has an outcome or has timed out. Otherwise returns it, to be queued again.
-pub(crate) fn conclude(
+pub(crate) fn answer_if_finished(
     cx: &mut Context<'_>,
     request: SwitchRequest,
     outcome: Option<Switched>,

@@ -193,7 +193,7 @@ impl Switch {
             }
             if !self.flag_switch.is_declined {
                 self.decline_strong_start(cx);
-                self.forget_start();
+                self.drop_flag_requests();
             }
         }
     }

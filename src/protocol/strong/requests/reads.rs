@@ -34,7 +34,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::InjectedBug;
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::late::LateBatch;
-use crate::protocol::strong::restoring::Batch;
+use crate::protocol::strong::restoring::RestoreBatch;
 use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::outcome::Outcome;
 use crate::protocol::wire::strong_message::StrongMessage;
@@ -76,7 +76,7 @@ impl Requests {
             // would halt every voter there, so it goes to the query, which refuses it.
             Err(_) => {
                 let bytes = &call.operation;
-                (Batch::decode(bytes).is_some() || LateBatch::decode(bytes).is_some(), false)
+                (RestoreBatch::decode(bytes).is_some() || LateBatch::decode(bytes).is_some(), false)
             }
         };
         #[cfg(test)]
@@ -269,7 +269,7 @@ fn depends_on_time(
         deadlines
             .any(|deadline| deadline > wall && (task.step.reads_ttl() || may_be_reached(deadline)))
     };
-    // `needs_store` means that the read may touch keys that it does not name, and any of those could have a TTL.
+    // `needs_whole_store` means that the read may touch keys that it does not name, and any of those could have a TTL.
     task.step.reads_clock()
-        || store.keys_with_deadline() > 0 && (task.step.needs_store() || depends_on_ttl())
+        || store.keys_with_deadline() > 0 && (task.step.needs_whole_store() || depends_on_ttl())
 }

@@ -1,14 +1,14 @@
 //! Tests of a busy primary, which sends fewer messages (see `batching`).
 //!
 //! After `BUSY_SLOTS` slots in a row, the primary asks only a majority to record a slot, and *skips* the other backups.
-//! It asks all again every `PROBE_SLOTS` slots. It also delays its decisions to idle backups, for at most `HELD_MAX`.
+//! It asks all again every `ASK_ALL_INTERVAL_SLOTS` slots. It also delays its decisions to idle backups, for at most `DELAY_MAX`.
 //! None of this may keep a client waiting for long.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::*;
-use crate::protocol::strong::batching::{BUSY_SLOTS, HELD_MAX, PROBE_SLOTS};
+use crate::protocol::strong::batching::{ASK_ALL_INTERVAL_SLOTS, BUSY_SLOTS, DELAY_MAX};
 use crate::protocol::strong::group::Purpose;
 
 /// How long a message takes.
@@ -89,18 +89,18 @@ impl BusyCluster {
     }
 }
 
-/// The primary asks a majority, and once per `PROBE_SLOTS` all backups. All voters apply the last write within
-/// `HELD_MAX`. After that pause the primary is no longer busy, and delays no message.
+/// The primary asks a majority, and once per `ASK_ALL_INTERVAL_SLOTS` all backups. All voters apply the last write within
+/// `DELAY_MAX`. After that pause the primary is no longer busy, and delays no message.
 #[test]
 fn a_busy_primary_contacts_a_majority_and_all_voters_apply() {
     for voters in [3, 5] {
         let mut busy = BusyCluster::new(voters);
-        let mut writes: Vec<_> = (0..PROBE_SLOTS).map(|_| busy.write()).collect();
+        let mut writes: Vec<_> = (0..ASK_ALL_INTERVAL_SLOTS).map(|_| busy.write()).collect();
         writes.retain(|write| *write != (2 * HOP, voters / 2));
         assert_eq!(writes, [(2 * HOP, voters - 1)]);
         busy.cluster.advance(HOP);
         assert!(!busy.is_applied_by_all());
-        busy.cluster.advance(HELD_MAX);
+        busy.cluster.advance(DELAY_MAX);
         assert!(busy.is_applied_by_all());
         assert_eq!(busy.write(), (2 * HOP, voters - 1));
         busy.cluster.advance(HOP);
@@ -116,7 +116,7 @@ fn a_failure_in_the_quorum_delays_one_write() {
     let asked_backup = busy.contacted.borrow()[0];
     busy.drop_messages_to(Some(asked_backup));
     let writes = [busy.write(), busy.write(), busy.write()];
-    assert_eq!(writes, [(HELD_MAX + 2 * HOP, 2), (2 * HOP, 2), (2 * HOP, 1)]);
+    assert_eq!(writes, [(DELAY_MAX + 2 * HOP, 2), (2 * HOP, 2), (2 * HOP, 1)]);
     assert_eq!(busy.skipped(), asked_backup);
 }
 

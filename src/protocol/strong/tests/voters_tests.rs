@@ -12,7 +12,7 @@ use super::*;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::strong::group::Purpose;
-use crate::protocol::strong::log::{LONG_TAIL_BYTES, RECORDS_BYTES_MAX};
+use crate::protocol::strong::log::{LONG_TAIL_BYTES, OVERFULL_TAIL_BYTES};
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record};
 
@@ -317,7 +317,7 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
         peak_bytes = peak_bytes.max(group.records_bytes());
     }
     assert!(
-        peak_bytes > LONG_TAIL_BYTES && peak_bytes < RECORDS_BYTES_MAX + (4 << 20),
+        peak_bytes > LONG_TAIL_BYTES && peak_bytes < OVERFULL_TAIL_BYTES + (4 << 20),
         "{peak_bytes} bytes"
     );
     cluster.release_messages();

@@ -6,7 +6,7 @@ use super::RestoreError;
 use crate::protocol::restore::{BackedUp, RestoreRefused, Restored};
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::requests::Requester;
-use crate::protocol::strong::{Batch, Refusal};
+use crate::protocol::strong::{Refusal, RestoreBatch};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::moment;
 use crate::server::replica::Replica;
@@ -57,7 +57,7 @@ async fn restore_through_log(
     let value_bytes_max = replica.lock().shard().config().value_bytes_max;
     let mut counts = Restored::default();
     let (parts, cells_taken) =
-        Batch::take(cells, value_bytes_max, &mut counts).map_err(RestoreError::Refused)?;
+        RestoreBatch::take(cells, value_bytes_max, &mut counts).map_err(RestoreError::Refused)?;
     let is_split = parts.len() > 1;
     for mut part in parts {
         // A later part must add to the key that an earlier part has created, and not skip it as already present.
@@ -79,7 +79,7 @@ async fn restore_through_log(
         let outcome = replica.submit_with(propose).await;
         let may_be_partial = part.continues || (is_split && outcome.may_have_written());
         let mut reason = match outcome.answer {
-            Ok(answer) => match Batch::outcome(&answer) {
+            Ok(answer) => match RestoreBatch::outcome(&answer) {
                 Some(part_counts) => {
                     counts.add(part_counts);
                     continue;

@@ -7,7 +7,7 @@ use crate::sim::records::{Orphans, Record, by_key};
 
 /// Whether the write must have taken effect.
 fn must_survive(record: &Record, orphans: &Orphans) -> bool {
-    record.is_acknowledged() && !record.is_lost_in_crash && !orphans.has(record)
+    record.is_acknowledged() && !record.is_lost_in_crash && !orphans.explains_absence_of(record)
 }
 
 /// Checks the final reads, which begin at `records[first_final_read]`, against the earlier writes. These reads were
@@ -73,7 +73,7 @@ fn check_register(
         certain().filter(|record| record.written.is_some()).max_by_key(|record| stamp(record));
     let may_win = |record: &Record| {
         record.is_unknown()
-            || orphans.has(record)
+            || orphans.explains_absence_of(record)
             || stamp(record).is_some_and(|record_stamp| {
                 Some(record_stamp) >= winner.and_then(|winner| stamp(winner))
             })
