@@ -1,6 +1,6 @@
 //! The public streams of changes: `Watch` names the keys that change, and `Mirror` reports their values too.
 //!
-//! Both convert the events of `server::watch`, whose types are imported as `inner`.
+//! Both convert the events of `server::watch`. Their types are in `server::rpc::watch`, which is imported as `inner`.
 
 use std::pin::Pin;
 use std::sync::Arc;

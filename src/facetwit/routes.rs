@@ -84,7 +84,7 @@ enum Command {
         mode: Mode,
         without: Option<Vec<String>>,
     },
-    /// Sets the one-way delay of the links.
+    /// Sets the one-way delay on the links of the nodes in this process.
     Delay {
         ms: u64,
     },

@@ -51,10 +51,11 @@ const LINK_WINDOW_BYTES: u32 = (STREAMS_MAX + 1) * STREAM_WINDOW_BYTES;
 /// packet or 25 ms, this saves a quarter of the work, and detects the loss of a burst's last packet sooner.
 const ACK_EVERY_PACKETS: u32 = 8;
 /// The size of a link's datagram buffer in each direction. It has room for a dozen datagrams of Ethernet size, or a few
-/// hundred failure detector probes, which a healthy peer never accumulates. A full receive buffer drops its oldest
-/// datagram, and `Link::send` refuses one that does not fit into the send buffer.
+/// hundred failure detector probes, which a healthy peer never accumulates. A datagram that is not read in time is
+/// worthless, so a full receive buffer drops its oldest one. `Link::send` refuses a datagram that does not fit into the
+/// send buffer.
 const DATAGRAM_BUFFER_BYTES: usize = 16 << 10;
-/// The maximum number of connection attempts waiting to be accepted. Further ones are refused.
+/// The maximum number of connection attempts waiting to be accepted. Further ones are dropped without an answer.
 const INCOMING_MAX: usize = 256;
 /// The bytes buffered for connection attempts before they are accepted: per attempt, and in total.
 const INCOMING_BYTES_MAX: u64 = 16 << 10;

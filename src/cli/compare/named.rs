@@ -38,8 +38,8 @@ pub(super) fn with_defaults(
         user_options.with_defaults_note(cause)
     })?;
     options.more.question = Some(question.name.to_owned());
-    // A *contrast* is a strategy that the question's defaults add only for reference, and that `--fail-if` does not
-    // judge. `--strategies` replaces those defaults, and with them the contrast.
+    // A *contrast* is a strategy that the question's defaults add only for reference, and that the fixed bounds of
+    // `--fail-if` skip. `--strategies` replaces those defaults, and with them the contrast.
     options.lists.has_contrast =
         question.adds_contrast(user_options.endpoint().is_some()) && !given.contains(&"strategies");
     Ok(options)

@@ -74,7 +74,8 @@ pub(super) struct Lists {
     pub(super) given_ids: Vec<String>,
     /// Each value on the command line, as the flag's name and a complete `--flag=value` argument.
     pub(super) arguments: Vec<(String, OsString)>,
-    /// Whether a question's default strategies include some only for reference, which `--fail-if` does not judge.
+    /// Whether a question's default strategies include some only for reference, which the fixed bounds of `--fail-if`
+    /// skip.
     pub(super) has_contrast: bool,
 }
 

@@ -1,7 +1,9 @@
 //! Executes the batches of requests that a `Route` sends to a replica, and returns their replies.
 //!
 //! A batch consists of *calls*, each an encoded task. The replica executes all of them or *declines* the batch, which
-//! the route then sends elsewhere. A batch lists its sender's recent writes at other replicas. If a read here could
+//! the route then retries, at another replica if it can.
+//!
+//! A batch lists its sender's recent writes at other replicas. If a read here could
 //! miss any of them, the batch waits briefly, so that clients read their own writes.
 
 use std::borrow::Cow;
