@@ -2,7 +2,7 @@
 //!
 //! | routes | `Host` check | allowed callers |
 //! |---|---|---|
-//! | probes: `/health`, `/ready`, `/metrics` | no | all |
+//! | monitoring: `/health`, `/ready`, `/metrics` | no | all |
 //! | status: `/`, `/status`, `/members`, `/shards`, `/agreement` | yes | all |
 //! | status: the dashboard's files, events, timeline and report | yes | all |
 //! | admin: every other route, so a new one is closed by default | yes | this machine |
@@ -12,7 +12,8 @@
 //! all.
 //!
 //! The `Host` check accepts only an IP address or `localhost`. It defeats DNS rebinding, in which a web page points its
-//! own domain at the node. Probes skip the check because monitors use host names, and probes reveal no keys or values.
+//! own domain at the node. The monitoring routes skip the check, because monitors use host names and these routes
+//! reveal no keys or values.
 
 use std::net::IpAddr;
 

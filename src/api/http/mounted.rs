@@ -44,7 +44,8 @@ impl MountedDashboard {
             _ => None,
         };
         let Some(node) = node else { return text(StatusCode::NOT_FOUND, "no such page\n") };
-        // The mounting server owns the connection, so this lease (a connection's deadline) is only a placeholder.
+        // A `Lease` is the deadline of a connection. The mounting server owns the connection, so this one is only a
+        // placeholder.
         let (shared, lease) = (Arc::clone(&self.0), Arc::new(Lease::new()));
         routes::answer(node, &Caller { source, destination: None, shared, lease }, request).await
     }

@@ -113,7 +113,8 @@ fn rejection(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Optio
     None
 }
 
-/// Whether a stopped peer still serves `path`. It keeps the routes needed to view the cluster and to restart the peer.
+/// Whether a node that `quorumor link stop` has stopped still serves `path`. It keeps the routes needed to view the
+/// cluster and to start the node again.
 fn is_served_while_stopped(path: &str) -> bool {
     let is_dashboard = path == "/" || path.starts_with("/dashboard/");
     (is_dashboard && path != "/dashboard/compare") || faults::is_route(path) || path == "/inspect"
@@ -158,8 +159,8 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/invitation" if request.method() == Method::POST => {
-            // The task that serves the invitation of `--create` listens for this signal while the invitation is open.
-            // So the invitation was still open if the signal had a listener.
+            // `quorumor invite` replaces the invitation that `--create` has opened, and this signal ends that one. Its
+            // task listens for the signal only while it is open, so having a listener means that it was ended now.
             let ended = caller.shared.invitation_replaced.notify(usize::MAX) > 0;
             json(StatusCode::OK, &serde_json::json!({ "ended": ended }))
         }
@@ -352,8 +353,8 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
     }
     let agreement = node.agreement(Instant::now() + within).await;
     let mut unreachable = node.members();
-    // Keep the peers that did not answer with their summary (`holds`), and those that were not asked because they are
-    // down.
+    // Keep the members that were asked but sent no summary of their data (`holds` is `None`), and those that were not
+    // asked because they are down.
     unreachable.retain(|member| {
         let peer_report = agreement.theirs.iter().find(|it| it.node.to_string() == member.node);
         peer_report

@@ -38,7 +38,7 @@ pub(super) async fn answer(node: &Node, within: Duration) -> Response<Body> {
     }
 }
 
-/// Returns the node's partitioning procedures, if replicas have to move before the node can leave.
+/// Returns the handle that drains this node, if the node has to move replicas away before it can leave.
 pub(super) fn shards_to_drain(node: &Node) -> Option<&Partitioned> {
     node.admin().procedures.partitioned().filter(|shards| shards.leaves_by_moves())
 }
@@ -49,8 +49,9 @@ pub(super) async fn leave(
     shards: &Partitioned,
     query: Option<&str>,
 ) -> Response<Body> {
-    // This is the version of the placement table that marks this node as draining. The wait needs it to tell a
-    // cancelled drain from a table that has yet to arrive. With 0, any version will do.
+    // This is the first version of the placement table that marks this node as draining. If the node's own copy of the
+    // table lacks the mark, either the drain was cancelled or the copy is still older than this version. `await_leave`
+    // tells the two apart by the version. With 0 it takes the copy as current.
     let draining_version = match query.unwrap_or_default() {
         "" => shards.begin_leave().await,
         "wait" => Ok(0),

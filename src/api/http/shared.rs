@@ -43,13 +43,14 @@ pub(super) struct Shared {
     pub(super) dashboard: Dashboard,
     /// The response body of `/invitation`.
     pub(super) invitation: OnceLock<serde_json::Value>,
-    /// Notified when `quorumor invite` asks the invitation that `--create` opened to release its TCP port.
+    /// Notified when `quorumor invite` asks the node to end the invitation that `--create` opened, to free its TCP
+    /// port.
     pub(super) invitation_replaced: Signal,
     /// The number of open connections. This counter and the next four are incremented by taking a `HttpPermit`.
     pub(super) open: Arc<AtomicUsize>,
-    /// The dashboards' event streams and timeline requests.
+    /// The number of the dashboards' event streams and timeline requests.
     viewers: Arc<AtomicUsize>,
-    /// The connections over the limit that are being sent a 503.
+    /// The number of connections over the limit that are being sent a 503.
     pub(super) refusals: Arc<AtomicUsize>,
     downloads: Arc<AtomicUsize>,
     restores: Arc<AtomicUsize>,

@@ -21,8 +21,9 @@ struct FullStatus {
     wire: WireStatus,
     /// The peers that this node cannot link with, and why.
     unlinked: Vec<UnlinkedPeer>,
+    /// The peers that are linked through another member.
     relayed: Vec<RelayedPeer>,
-    /// The share of lost packets by peer id, where it is known.
+    /// The fraction of packets lost, by peer id, where it is known.
     packet_loss: BTreeMap<String, f32>,
     backlog: BacklogStatus,
     /// The number of orphans at each member.
@@ -45,7 +46,7 @@ struct RespStatus {
     tls: bool,
 }
 
-/// Returns the share of lost packets by peer id, for the links where it is known.
+/// Returns the fraction of packets lost, by peer id, for the links where it is known.
 pub(super) fn packet_loss(node: &Node) -> BTreeMap<String, f32> {
     let links = node.host().transfers.qualities().into_iter();
     links.filter_map(|(peer, quality)| Some((peer.to_string(), quality.loss?))).collect()

@@ -181,7 +181,7 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         let reason = "the write was applied but cannot be followed";
         return Err(track_failure(Failure::new(StatusCode::CONFLICT, reason)));
     };
-    // Both times are measured from the moment at which the member received the write.
+    // The arrival times and the acknowledgement time are measured from when the member received the write.
     let spread = begin_tracking(receipt_to_reply.start, Some(dot));
     let acknowledged = millis(receipt_to_reply.end - receipt_to_reply.start);
     let body = json!({

@@ -99,7 +99,8 @@ pub(super) async fn answer(
     }
     let (head, body) = request.into_parts();
     let dashboard = &caller.shared.dashboard;
-    // Strip the prefix only once, because the method and access checks were made on the whole path.
+    // Strip the prefix only once. The method and access checks saw the whole path, so a path that repeats the prefix
+    // must not reach a route that they did not check for.
     let result = match head.uri.path().strip_prefix("/dashboard/").unwrap_or_default() {
         "events" => Ok(events::stream(node, caller)),
         "write" => keys::write(dashboard, body).await,

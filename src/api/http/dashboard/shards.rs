@@ -199,9 +199,9 @@ impl Sources<'_> {
     }
 }
 
-/// Whether `own` lacks writes of a live replica, or has the same digest but another fingerprint. Fingerprints are
-/// compared only after a lasting divergence (`has_diverged`), because replicas purge expired keys at slightly different
-/// times.
+/// Whether `own` lacks writes of a live replica, or has the same version vector but different data. Replicas purge
+/// expired keys at slightly different times, so their fingerprints may differ briefly. Fingerprints are therefore
+/// compared only if such a difference has lasted (`has_diverged`).
 fn differs(own: &ReplicaSnapshot, live: &[&ReplicaSnapshot], has_diverged: bool) -> bool {
     let (own_digest, own_fingerprint) = own.summary;
     live.iter().any(|other| {

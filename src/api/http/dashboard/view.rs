@@ -76,8 +76,8 @@ struct PeerView {
     id: String,
     name: String,
     state: Presence,
-    /// The hash of the version vector, with a suffix if the member has diverged. It is equal at members that hold the
-    /// same data.
+    /// The hash of the version vector, with a suffix if the member has diverged: its data differs from that of a member
+    /// with the same vector. It is equal at members that have the same data.
     digest: Option<String>,
     seen_ms_ago: Option<f64>,
     keys: usize,
@@ -185,8 +185,8 @@ impl View {
             peers: peer_views(&members, best_informed, &diverged),
             links: link_views(&members, &faults, &node.host().overlay),
             shards: None,
+            // A peer that has missed a switch still has the times of the other mode, so leave it out.
             convergence: Percentiles::of(
-                // A peer that has missed a switch still has the times of the other mode, so leave it out.
                 live()
                     .filter(|it| it.mode == best_informed.mode)
                     .flat_map(|it| &it.convergence)
