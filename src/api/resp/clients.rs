@@ -1,4 +1,4 @@
-//! The registry of connected clients, which the `CLIENT` commands, `INFO` and `failover` use.
+//! The registry of connected clients, which the `CLIENT` commands, `INFO` and the module `failover` use.
 //!
 //! Each connection shares a [`ClientHandle`] with the registry. To keep commands on keys cheap, the connection records
 //! them in its handle once per batch, not once per command. Another thread can close a connection through its handle.

@@ -46,14 +46,16 @@ pub(super) struct ConnectionKey {
 pub(super) enum Completion {
     /// The outcome for a deferred reply, from the shard or from `Shared::reply_later`.
     Answer(Token, Outcome),
-    /// The listener's `Outbox` has pub/sub messages. They must be sent before the `Answer` that follows in the queue.
+    /// The listener's `Outbox` has pub/sub messages for subscribers. The loop must send them before it handles the
+    /// `Answer` that follows in the queue.
     OutboxFilled,
     /// A `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE` has finished.
     WaitFinished(ConnectionKey, WaitResult),
     /// A blocking command has ended.
     BlockingFinished(ConnectionKey, Outcome),
-    /// These connections may retry their held commands. Each was waiting either for the clients blocked on a key to be
-    /// served, or for another event loop to end its batch of commands on such keys (see `waiting`).
+    /// These connections may retry the commands that were delayed because they name a key on which clients are blocked.
+    /// Such a command waits until those clients are served, or until another event loop has finished its own commands
+    /// on such keys (see `waiting`).
     Resumed(Vec<ConnectionKey>),
     /// A shard lock that connections were waiting for has been released.
     ShardUnlocked,
@@ -166,7 +168,9 @@ impl Completions {
         self.message_bytes.load(Ordering::Relaxed) > MESSAGE_BYTES_MAX / 2
     }
 
-    /// Takes the completions whose messages `Completion::bytes` counts, and leaves all others queued.
+    /// Takes the completions with messages for all subscribers or monitors, which are those that `Completion::bytes`
+    /// counts. All others stay queued. The event loop uses this to deliver messages before it executes further
+    /// commands.
     pub(super) fn take_messages(&self) -> Vec<Completion> {
         if self.message_bytes.load(Ordering::Relaxed) == 0 {
             return Vec::new();
@@ -245,8 +249,8 @@ impl Completions {
     }
 }
 
-/// The queue also serves as a `Waker`. A batch that cannot get a shard's lock registers it, and it is woken when the
-/// lock is free.
+/// The queue also serves as a `Waker`. When the event loop cannot get a shard's lock for its clients' commands, it
+/// registers this waker, which is woken once the lock is free.
 impl Wake for Completions {
     fn wake(self: Arc<Self>) {
         self.push(Completion::ShardUnlocked);

@@ -5,10 +5,13 @@
 //! replies that are ready and returns the event loop's next action.
 //!
 //! - A request is *held* if it cannot execute yet. It stays in the input buffer and is retried later.
-//! - A reply is *deferred* if the shard delivers its outcome later. `Outgoing` keeps its place with a *barrier*, past
-//!   which nothing is sent. Replies that wait for a journal sync are behind a barrier too.
+//! - A reply is *deferred* if the shard delivers its outcome later. Replies must be sent in request order, so
+//!   `Outgoing` marks its position with a *barrier*, and sends nothing after that until the outcome arrives. Replies
+//!   that wait for a journal sync are behind a barrier too.
 //! - A *replication wait* is `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE`. Like a blocking command (`BLPOP`), it runs
 //!   in a spawned task while the connection executes nothing else.
+//!
+//! The `Session` executes the requests, and has the client's own state, such as its transaction and subscriptions.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::Shutdown;
@@ -35,9 +38,11 @@ use crate::server::requests::batch::Batch;
 use crate::system::ClientFile;
 use crate::task;
 
-/// How many bytes are read and discarded while a connection *lingers*: after the listener has sent its last reply, as
-/// to a protocol error or `QUIT`, and before it closes the socket. Closing a socket with unread input resets the
-/// connection, which may discard that reply.
+/// The most bytes that are discarded while a connection *lingers*.
+///
+/// Closing a socket with unread input resets the connection, and the client may then lose the last reply, such as a
+/// protocol error or the reply to `QUIT`. So after that reply the listener lingers: it reads and discards input before
+/// it closes the socket.
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Redis' output buffer limits for subscribers. A subscriber is disconnected as soon as it exceeds this hard limit, or
@@ -57,9 +62,12 @@ enum ConnectionState {
     Read,
     /// Execute the requests that are already buffered.
     Execute,
-    /// Retry the buffered requests after a pause. The node is catching up, its disk is behind, the shard is locked, a
-    /// script is being fetched, the client is throttled as a publisher, or the request names a key on which other
-    /// clients are blocked (see `waiting`).
+    /// Retry the buffered requests after a pause. The reason is one of these:
+    /// - The node is catching up, or its disk is behind.
+    /// - The shard is locked.
+    /// - A script is being fetched from the peers.
+    /// - The client produces messages faster than the event loops deliver them.
+    /// - The request names a key on which other clients are blocked, and they go first (see `waiting`).
     Held,
     /// Start waiting for a write to replicate, as for `WAIT`.
     StartWait(Wait),
@@ -112,14 +120,17 @@ pub(super) struct Connection {
     /// The deadline of the current state. When it passes, a held request is retried; in any other state the connection
     /// is dropped.
     pub(super) deadline: Option<Instant>,
-    /// The time of this connection's earliest entry in the timer heap.
+    /// The time of this connection's earliest entry in the event loop's timer heap. A later `deadline` needs no new
+    /// entry.
     pub(super) timer_at: Option<Instant>,
-    /// Where this tick's replies begin, if its requests may have written. These replies may have to wait for a sync.
+    /// Where this tick's replies begin in `outgoing`. It is set only if the tick's requests may have written, because
+    /// `delay_until_durable` may then have to delay the replies.
     replies_start: Option<OutputCursor>,
     /// The task that runs a replication wait or a blocking command.
     wait_task: Option<JoinHandle<()>>,
-    /// Whether the blocking command is an asynchronous `FLUSHDB` or `FLUSHALL`. Unlike a pop, it always finishes, so
-    /// the commands after it run even if the client half-closes.
+    /// Whether the blocking command is an asynchronous `FLUSHDB` or `FLUSHALL`. A client that half-closes during a
+    /// blocking pop is dropped, because the pop may never end. A flush always ends, so that client stays, and its later
+    /// commands run.
     is_flushing: bool,
     /// Since when the output buffer has exceeded the soft limit.
     over_soft_limit_since: Option<Instant>,
@@ -318,9 +329,10 @@ impl Connection {
 
         let may_have_written = batch.possible_writes() != possible_writes_before;
         self.replies_start = may_have_written.then_some(replies_start);
-        // `Pause::Full` means that the session stopped early, whether for a full buffer or for a request that must
-        // wait.
+        // Despite its name, `Pause::Full` means any early stop of the session: its reply buffer is full, the next
+        // request must wait, or a blocking command must run first.
         let has_buffered_requests = pause == Pause::Full && self.session.blocking.is_none();
+        // `precedence` makes this client wait while other clients that are blocked on the same keys are served first.
         let waits_for_blocked_clients = self.session.precedence.end_tick(has_buffered_requests);
         self.state = match pause {
             Pause::Full if waits_for_blocked_clients => ConnectionState::Held,
@@ -338,8 +350,8 @@ impl Connection {
         has_published
     }
 
-    /// Delays this tick's replies until the journal is durable up to `position`, if its requests may have written. Call
-    /// it after the batch has ended. Returns whether replies are delayed.
+    /// If this tick's requests may have written, delays their replies until the journal is durable up to `position`.
+    /// Call it with the position that `Batch::finish` returns. Returns whether replies are delayed.
     pub(super) fn delay_until_durable(&mut self, position: Option<Position>) -> bool {
         match (self.replies_start.take(), position) {
             (Some(replies_start), Some(position)) => {
@@ -434,7 +446,8 @@ impl Connection {
         shared: &Shared,
         reply_buffers: &mut Vec<Vec<u8>>,
     ) -> NextAction {
-        // Once this client's writes are answered, serve the clients that are blocked on the written keys.
+        // This client's writes, such as an `LPUSH`, may have added data for which other clients are blocked. Once those
+        // writes are answered, let the blocked clients try again.
         if self.session.precedence.has_feeding_writes() && !self.outgoing.has_deferred() {
             self.session.precedence.end_writes(&shared.blocked_clients);
         }
@@ -443,7 +456,9 @@ impl Connection {
         }
         let barriers_before = self.outgoing.barrier_count();
         self.outgoing.release(durable);
-        // `|` does not short-circuit, so both flags are cleared.
+        // Some clients resend a whole pipeline if its first reply is an error like `-LOADING`. `guard_retries` prevents
+        // that if the pipeline has written or published (see `retry`). `|` does not short-circuit, so both flags are
+        // cleared.
         let has_effect =
             self.session.writes.take_effect() | std::mem::take(&mut self.has_published);
         self.outgoing.guard_retries(has_effect, self.pipeline_remainder());
@@ -454,8 +469,9 @@ impl Connection {
             Ok(Sent::Part { progress }) => return NextAction::WriteBlocked(progress),
             Err(error) => return self.fail(&error),
         }
-        // The socket took everything, so cancel the write timeout. In these three states the deadline is another one:
-        // the end of lingering, the grace period after a hang-up, or the next retry.
+        // The socket took everything, so cancel the write timeout. In three states `deadline` is not a write timeout,
+        // and must stay. In `Linger` it ends the lingering, in `Waiting` it drops a client that has hung up, and in
+        // `Held` it is the next retry.
         if !matches!(
             self.state,
             ConnectionState::Linger(_) | ConnectionState::Waiting | ConnectionState::Held
@@ -519,7 +535,8 @@ impl Connection {
     }
 
     /// Whether requests have arrived that are not executed yet. It peeks at the socket, because `readable` may still be
-    /// set when the socket is empty. Trusting the flag would treat the client's next pipeline as part of this one.
+    /// set when the socket is empty. With the flag alone, `RetryGuard` could miss the end of a pipeline, and treat the
+    /// client's next one as part of it.
     fn has_input(&self) -> bool {
         let has_unread_input = || {
             self.tls.as_ref().is_some_and(|tls| !tls.is_drained())

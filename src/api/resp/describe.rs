@@ -168,8 +168,9 @@ fn reply_info(command: &Command, replies: &mut Replies) {
 /// Writes the key positions as Redis 7 key specifications.
 fn reply_key_specs(command: &Command, replies: &mut Replies) {
     let (first, last, step) = command.keys;
-    // Keys are *movable* if their positions depend on the arguments. They are always described as in `LMPOP`: a count
-    // in the first argument, followed by that many keys.
+    // Keys are *movable* if their positions depend on the arguments. All such commands are described with the layout of
+    // `LMPOP`: a count in the first argument, followed by that many keys. That is inexact for some, such as `EVAL`;
+    // `COMMAND GETKEYS` finds their real keys.
     let has_movable_keys = command.flags.has(Flags::MOVABLE_KEYS);
     if first == 0 && !has_movable_keys {
         return replies.array(0);

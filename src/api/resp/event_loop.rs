@@ -2,21 +2,24 @@
 //!
 //! Each iteration, or *tick*, handles the socket events, reads from the ready connections, executes their requests in
 //! one batch, and sends the replies. The requests of many clients thus lock the shard once. Their writes are pushed to
-//! the peers in one message and appended to the journal together, and one sync covers them all. An ordinary request
-//! needs no async task, timer or channel of its own.
+//! the peers in one message and appended to the journal together, and one sync makes them all durable. An ordinary
+//! request needs no async task, timer or channel of its own.
 //!
 //! Clients' sockets are read before the shard is locked and written after it is unlocked. A tick serves a bounded
 //! number of connections and fills one read buffer from each, so a client that never stops sending cannot starve the
 //! others. A batch releases the lock briefly after many commands or a long time.
 //!
-//! The loop sleeps in the poll, and is then *parked*. If another thread has a shard's lock, most commands are retried
-//! later, and only a few, such as `KEYS`, make the loop wait for it. The loop also waits briefly for a journal sync
-//! that many clients need. Writes that arrive during that sync would need the next sync anyway, so leaving them unread
-//! only makes the next batch larger.
+//! When it has nothing to do, the loop sleeps in the poll, and is then *parked*. Other threads and tasks pass it work
+//! as a [`Completion`] in its *completion queue*, which wakes it. The loop blocks elsewhere in two cases:
+//! - A few commands, such as `KEYS`, wait for a shard's lock if another thread has it. Most commands are retried later
+//!   instead.
+//! - If many clients wait for a journal sync, the loop briefly waits for it too, and reads no socket meanwhile. A write
+//!   that arrives during that sync would need the next one anyway. Reading it later costs it nothing, and makes the
+//!   next batch larger.
 //!
-//! A reply is *deferred* if the shard delivers its outcome later, in a [`Completion`] with the request's token. Until
-//! then, its connection is not served in further ticks. Connections whose replies wait for the journal are queued by
-//! journal position, and may be served meanwhile.
+//! A reply is *deferred* if the shard delivers its outcome later, in a completion with the request's token. Until then,
+//! its connection is not served in further ticks. A reply that only waits for a journal sync is different: its
+//! connection is queued in `sync_waiters`, and may be served meanwhile.
 //!
 //! The poll is `mio`'s and edge-triggered, so a socket costs no system calls other than reads and writes. Each edge is
 //! reported only once, so a connection must remember that it may have more to read.
@@ -109,9 +112,11 @@ pub(super) struct EventLoop {
     lock_waiters: BTreeSet<usize>,
     /// The connections that have pub/sub or monitor messages to send.
     message_receivers: BTreeSet<usize>,
-    /// Lets a batch wake this loop when a shard's lock is free, instead of blocking on the lock.
+    /// Passed to each batch. With it, the batch can have this loop woken when a shard's lock is free, instead of
+    /// blocking on the lock.
     event_thread: EventThread,
-    /// Whether most connections of the last tick are waiting for a sync.
+    /// Whether to wait for the next sync before parking, provided that there are `SYNC_WAITERS_MIN` waiters. Set if
+    /// most connections of the last tick wait for a sync.
     mostly_awaits_sync: bool,
     /// The connection that each deferred reply belongs to.
     deferred: foldhash::HashMap<Token, ConnectionKey>,
@@ -123,7 +128,7 @@ pub(super) struct EventLoop {
     drained_completions: Vec<Completion>,
     /// The deadline of a graceful shutdown, once it has begun.
     close_deadline: Option<Instant>,
-    /// Keeps the subscription to journal syncs alive.
+    /// Journal syncs are reported to the completion queue until this is dropped.
     _journaled: Arc<Journaled>,
     /// The task that redirects Sentinel clients. Only the accepting loop runs it.
     failover: Option<JoinHandle<()>>,
@@ -178,8 +183,8 @@ impl EventLoop {
         self.handle_timers();
         self.accept();
         self.serve();
-        // Drain the queue again, because a partitioned node's own replicas may have answered this tick's requests by
-        // now.
+        // Drain the completion queue again. In a partitioned cluster, this node's own replicas may have answered this
+        // tick's requests by now.
         let closes_immediately = self.handle_completions();
         !closes_immediately && !self.poll_shutdown()
     }
@@ -191,7 +196,8 @@ impl EventLoop {
         if self.mostly_awaits_sync && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
             self.mostly_awaits_sync = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
         }
-        // A batch may leave its pushes to the peers for the next batch to send. Send them if no batch came in time.
+        // A batch may delay the push of its writes to the peers, so that the next batch can send them together with its
+        // own. If no batch has come in time, send them now.
         let pushes_due_at = self.shared.node().home().flush_pushes_if_due();
         let has_work = self.accept_pending || !self.ready_queue.is_empty();
         let wakes_on_sync = !self.sync_waiters.is_empty();
@@ -291,7 +297,7 @@ impl EventLoop {
         Some(key.index)
     }
 
-    /// Advances the connections whose writes have become durable.
+    /// Sends the replies that were waiting for a journal sync, where their writes have become durable.
     fn release_durable(&mut self) {
         let durable = self.shared.node().home().durable_position();
         while let Some((position, key)) = self.sync_waiters.front().copied() {
@@ -343,7 +349,8 @@ impl EventLoop {
         }
     }
 
-    /// Handles expired deadlines: retries accepts and held requests, and drops connections that have timed out.
+    /// Handles expired deadlines: accepts connections again after an error, retries requests that could not run yet,
+    /// and drops connections that have timed out.
     fn handle_timers(&mut self) {
         if self.timers.is_empty() && self.accept_retry_at.is_none() {
             return;
@@ -472,7 +479,7 @@ impl EventLoop {
             batch.unlock_if_slow();
         }
         let position = batch.finish();
-        // Let other event loops run their commands on keys that have blocked clients.
+        // Only one event loop at a time runs commands on keys that have blocked clients. Let the next one do so.
         shared.blocked_clients.end_batch(shared.loop_index);
         if has_published {
             shared.send_published();
@@ -500,7 +507,7 @@ impl EventLoop {
         self.mostly_awaits_sync = 2 * sync_waiter_count > served.len();
     }
 
-    /// Advances a connection and carries out the action that it returns.
+    /// Lets a connection send the replies that are ready, and carries out the action that it asks for next.
     fn advance(&mut self, index: usize) {
         let durable = self.shared.node().home().durable_position();
         let Some(connection) = connection_at(&mut self.connections, index) else { return };

@@ -1,14 +1,16 @@
 //! Moves Sentinel clients away from a node that can no longer serve them.
 //!
-//! Every ready node reports itself as the master. A client may thus use node A as its master while it subscribes to
-//! announcements at node B, and B cannot know that. So a node publishes `+switch-master` in two cases: when the master
-//! that it reports changes, and when any peer fails, with that peer as the old master.
+//! There is no single master: every ready node reports itself as the master (`sentinel`). A client may therefore use
+//! node A as its master while it subscribes to announcements at node B. If A fails, only B can tell the client, but B
+//! does not know which master the client uses. So a node publishes `+switch-master` in two cases: when the master that
+//! it reports changes, and when any peer fails, with that peer as the old master.
 //!
 //! Clients that do not subscribe query the master again only after a disconnect, so a node that stops reporting itself
 //! as the master closes their connections.
 //!
-//! The same periodic check learns the peers' addresses, and decides whether Redis Cluster clients should leave this
-//! node. That is all it does until the listener has had a Sentinel client.
+//! The periodic check in `run` also has two duties that are unrelated to Sentinel. It learns the addresses of the
+//! peers' listeners, and decides whether Redis Cluster clients should leave this node. It does only these until the
+//! listener has had a Sentinel client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -98,6 +100,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 /// Returns the listener's addresses that have Sentinel clients, each with its `+switch-master` subscribers.
 fn subscribers_by_address(shared: &Shared) -> BTreeMap<SocketAddr, Vec<ConnectionKey>> {
+    // `referrals` lists the addresses at which this node has reported itself as the master to a client.
     let referred = shared.clients().referrals.0.lock();
     let mut all: BTreeMap<_, Vec<ConnectionKey>> =
         referred.keys().map(|it| (*it, Vec::new())).collect();
@@ -130,8 +133,9 @@ fn switch_master_messages(
     })
 }
 
-/// Closes the connections at `local_address`, except `subscribers`, if Sentinel clients were sent there since the last
-/// call. Ordinary clients are closed too, because they cannot be told apart from Sentinel clients.
+/// Closes the connections at `local_address`, except `subscribers`. Ordinary clients are closed too, because they
+/// cannot be told apart from Sentinel clients. Does nothing unless this node has reported that address as the master's
+/// since the last call.
 fn disconnect_clients(shared: &Shared, local_address: SocketAddr, subscribers: &[ConnectionKey]) {
     let had_referrals =
         shared.clients().referrals.0.lock().get_mut(&local_address).is_some_and(std::mem::take);
@@ -163,7 +167,8 @@ impl Health {
 }
 
 impl FailoverState {
-    /// Creates the state, tracking the `recent` peers because a client may have just chosen one of them.
+    /// Creates the state. It tracks the `recent` peers, which are linked or were a moment ago, from the start: a client
+    /// may have just chosen one of them as its master.
     fn new(this: PeerListener, recent: Vec<(NodeId, SocketAddr)>) -> Self {
         let peer =
             |(node, address)| (node, Peer { address, health: Health::Unready, worse_since: None });
@@ -188,10 +193,12 @@ impl FailoverState {
         let master_health = view.master().as_ref().map_or(Health::Gone, Health::of);
         let mut failed = BTreeSet::new();
         for (node, peer) in &mut self.peers {
-            // A peer that is linked but did not respond may be serving well, while this node is the one being cut off.
-            // So keep its health until its link is lost.
+            // A peer that has a link but did not respond may be serving well, while this node is the one being cut off.
+            // So assume that its health is unchanged until its link is lost.
             let health_if_silent = if has_link(*node) { peer.health } else { Health::Gone };
             let health = reported.get(node).copied().unwrap_or(health_if_silent);
+            // A peer has not failed if it is as healthy as before. Nor is there any point in moving its clients if the
+            // master is no healthier.
             if health >= peer.health || health >= master_health {
                 (peer.health, peer.worse_since) = (peer.health.max(health), None);
             } else if has_lasted(&mut peer.worse_since, now) {

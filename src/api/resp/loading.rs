@@ -1,9 +1,13 @@
-//! Holds requests that arrive while the node catches up, and refuses them with `-LOADING` if that takes too long.
-//! Requests are also held, and not refused, in two other cases: those that need a key's value while the node does not
-//! know the mode yet, and writes that add data while the disk is far behind.
+//! Decides whether the Redis listener executes a request now, makes it wait, or refuses it with `-LOADING`.
 //!
-//! A *held* request stays in the connection's input buffer and is retried, so it keeps its order and takes no further
-//! memory. This module works out whether a command needs the current value of a key (its `Need`), and
+//! | Situation | Affected requests | What happens |
+//! |---|---|---|
+//! | The node is catching up | Those that need a key's value | They wait for up to 1 s, and are then refused |
+//! | The node does not know the mode yet | The same, except stale reads | They wait |
+//! | The disk is far behind | Writes that may add data | They wait |
+//!
+//! A waiting request is *held*: it stays in the connection's input buffer and is retried, so it keeps its order and
+//! takes no further memory. This module works out whether a command needs the current value of a key (its `Need`), and
 //! `ReplicaState::admit` decides whether the replica can serve that.
 
 use std::time::{Duration, Instant};

@@ -20,7 +20,7 @@
 //!    - [`clients`] lists the connected clients, and `interrupt` ends their waits. `slowlog` and `monitor` show their
 //!      commands.
 //!    - `pubsub` tracks subscriptions, and `outbox` orders published messages.
-//!    - `waiting` runs blocking commands, and serves them before later commands.
+//!    - `waiting` runs blocking commands, and serves blocked clients before later commands on their keys.
 //!    - `shared` is one event loop's handle to all of this.
 //! 4. **Commands that need no session.**
 //!    - `loading` holds requests while the node catches up. `keys` has the fast paths for reads, and `scripts` finds
@@ -32,9 +32,9 @@
 //! 5. **One client.** `timing` measures its latency, and `recorder` reports its commands to the statistics, the slow
 //!    log and the monitors. `reply_window` limits its deferred replies. [`session`] holds its state and executes its
 //!    requests.
-//! 6. **Sockets.** `retry` keeps a client from repeating a pipeline that has written, and `outgoing` holds its unsent
-//!    replies. `connection` is the state machine of one connection, `event_loop` serves many of them, and [`listener`]
-//!    starts and stops the loops.
+//! 6. **Sockets.** `retry` rewrites errors such as `-LOADING` that would make a client resend a pipeline that has
+//!    already written. `outgoing` stores a client's unsent replies. `connection` is the state machine of one
+//!    connection, `event_loop` serves many of them, and [`listener`] starts and stops the loops.
 //!
 //! Invariants:
 //!
@@ -47,7 +47,7 @@
 //! - In eventual mode, a conditional write (`SETNX`, `LPOP`) is refused, because it needs a total order of writes. The
 //!   exceptions are `--conditional-writes local` and the connection of an import or restore.
 //!
-//! Not supported: users other than `default`.
+//! The only user is `default`. `docs/redis.md` lists the Redis features that are not supported.
 
 mod alternatives;
 pub mod buffers;

@@ -27,7 +27,7 @@ pub(super) struct Outbox {
     messages: Mutex<Vec<Published>>,
     /// Held while messages are being sent, to keep them in order.
     sending: Mutex<()>,
-    /// The messages of transactions that have no outcome yet, by the transaction's token.
+    /// The messages of the `PUBLISH` commands in transactions that have no outcome yet, by the transaction's token.
     deferred: Mutex<BTreeMap<Token, Vec<Published>>>,
     /// Whether `deferred` has entries. It can be read without the lock.
     has_deferred: AtomicBool,
@@ -39,8 +39,8 @@ impl Outbox {
         self.messages.lock().append(messages);
     }
 
-    /// Stores a transaction's messages until its outcome arrives. Call it before the batch ends, because the outcome
-    /// may be delivered from then on.
+    /// Stores a transaction's messages until its outcome arrives. Call it before the `requests::Batch` that submitted
+    /// the transaction ends, because the outcome may be delivered from then on.
     pub(super) fn defer(&self, token: Token, messages: Vec<Published>) {
         if !messages.is_empty() {
             let mut deferred = self.deferred.lock();

@@ -162,7 +162,7 @@ pub struct Requests {
     scratch: Vec<u8>,
     bulk_bytes_max: usize,
     request_bytes_max: usize,
-    /// The growth beyond the standard buffer size that is reserved from the pool.
+    /// How far the buffer has grown beyond the standard size. These bytes count against the pool's limit on growth.
     grown_bytes: usize,
 }
 

@@ -61,8 +61,9 @@ impl ScriptLookup {
         self.is_holding
     }
 
-    /// Starts a lookup of the `missing` scripts, unless a running or recent one covers them. Returns whether the
-    /// request must wait. `was_holding` says that this request was held before, so that the last lookup is its own.
+    /// Starts a lookup of the `missing` scripts, unless a running or recent one has asked for all of them. Returns
+    /// whether the request must wait. `was_holding` says that this request was held before, so that the last lookup is
+    /// its own.
     fn must_wait_for_lookup(
         &mut self,
         scripts: &Arc<Scripts>,

@@ -6,8 +6,8 @@
 //! in its list.
 //!
 //! A node is cut off if the members that it cannot reach may be serving clients without it (`Redis::is_cut_off`). In
-//! strong mode that means that it has no quorum. In eventual mode, those of them that may be alive must be a majority,
-//! and clients must be able to reach one of them.
+//! strong mode that means that it has no quorum. In eventual mode it means that the unreachable members that may still
+//! be alive are a majority, and that clients may be able to reach one of them.
 
 use std::net::SocketAddr;
 
@@ -105,7 +105,8 @@ pub(super) fn answer(
 fn build_answer(node: &Node, subcommand: &str, names: &[String], view: &SentinelView) -> Answer {
     let (this, peers, is_down) = (view.this, &view.peers, view.master().is_none());
     let master = view.master().unwrap_or(this);
-    // Like Sentinel, count members that are down: clients compare this with `min_other_sentinels`.
+    // Like Sentinel, count the members that are down too. Clients such as redis-py compare this number with their
+    // setting `min_other_sentinels`.
     let is_active = |state| matches!(state, MemberState::Up | MemberState::Down);
     let other_member_count =
         node.members().iter().filter(|it| !it.this && is_active(it.state)).count();

@@ -1,13 +1,15 @@
 //! One client's state, and the execution of its requests.
 //!
-//! `Session::run` executes the buffered requests in order and writes the replies into one buffer. It never waits for
-//! peers, the disk or the client. When a command has to wait (`WAIT`), or replies should be sent before more is
-//! executed, it returns the reason, and the event loop calls it again in a later *tick* (iteration). The session
-//! reaches the shard through a batch that all clients of the tick share. A client's share of the batch ends when its
-//! replies reach a limit.
+//! The event loop calls `Session::run` for each ready client. It executes the buffered requests in order and writes the
+//! replies into one buffer. It never waits for peers, the disk or the client. When a command has to wait (`WAIT`), or
+//! replies should be sent before more is executed, it returns the reason as a `Pause`. The event loop then calls it
+//! again in a later iteration, or *tick*.
+//!
+//! The sessions of one tick reach the shards through the same `Batch`, so that one lock and one flush serve many
+//! commands. A session's turn ends when its replies reach a limit.
 //!
 //! A request that cannot execute yet is *held*: it goes back into the input buffer and is retried. A command whose
-//! outcome arrives after the tick has a *deferred* reply, and its task is *in flight* until then.
+//! outcome arrives after the tick, as from the log, has a *deferred* reply, and its task is *in flight* until then.
 //!
 //! A request is validated in the same order as in Redis 7 (`server.c`: `processCommand`): the command exists, its arity
 //! is right, the client has authenticated, and the command is supported.
@@ -104,12 +106,12 @@ pub struct Wait {
 /// The condition that ends a replication wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// `WAIT`: the given number of peers hold the client's last write, if it made one. In a partitioned cluster, the
-    /// wait covers its earlier writes too.
+    /// `WAIT`: the given number of peers have the client's last write, if it made one. In a partitioned cluster, its
+    /// earlier writes must have that many copies too.
     Peers(Option<Dot>, usize),
     /// `QUORUMOR.WAITFOR`: reads through this node see the write.
     Here(Dot),
-    /// `QUORUMOR.TRACE`: every replica of the write's shard has reported whether it holds the write.
+    /// `QUORUMOR.TRACE`: every replica of the write's shard has reported whether it has the write.
     Everywhere(Dot),
 }
 
@@ -131,7 +133,7 @@ enum SessionFlow {
     Wait(Wait),
     /// Run the command stored in [`Session::blocking`].
     Block,
-    /// The next command waits for this one's reply.
+    /// The command's reply is deferred, and the next command must wait for it, as after `CLIENT KILL`.
     AwaitReply,
     Close,
     /// The command was not executed and must be retried, for example after the tasks in flight are answered.
@@ -157,11 +159,12 @@ pub struct Session {
     published: Vec<Published>,
     /// Whether any command of this tick has published.
     pub(super) has_published: bool,
+    /// Limits how many deferred replies the client may have, to bound their memory.
     pub(super) reply_window: ReplyWindow,
     transaction: Transaction,
     /// The blocking command that has to end before the next request.
     pub(super) blocking: Option<Box<BlockingCommand>>,
-    /// Holds this client's commands while clients that are blocked on the same keys must be served first.
+    /// Delays this client's commands while other clients are blocked on the same keys and must be served first.
     pub(super) precedence: Precedence,
     /// Identifies the session's connection.
     pub(super) key: ConnectionKey,
@@ -169,12 +172,13 @@ pub struct Session {
     pub(super) waits_for_lock: bool,
     subscribed: ClientSubscriptions,
     command_cache: CommandLookupCache,
+    /// Reports the commands to the statistics, the slow log and the monitors.
     pub(super) recorder: Recorder,
-    /// Holds requests while the node catches up or its disk is behind.
+    /// Delays requests while the node catches up or its disk is behind.
     loading: LoadingGate,
-    /// Holds requests while a script is fetched from the peers.
+    /// Delays requests while a script is fetched from the peers.
     script_lookup: ScriptLookup,
-    /// The latency class of the commands executed in this tick, if any.
+    /// Which latency histogram this tick's commands count towards: the greatest of their classes, if any was executed.
     pub(super) executed_class: Option<CommandClass>,
 }
 
@@ -225,8 +229,8 @@ impl Session {
 
     /// Executes the buffered requests in `batch` until one would have to wait.
     ///
-    /// If they may have written, the caller must hold back the replies until the journal is durable up to the position
-    /// that `Batch::finish` returns, if any.
+    /// If they may have written, the caller must delay the replies until the journal is durable up to the position that
+    /// `Batch::finish` returns, if any.
     pub(super) fn run(
         &mut self,
         shared: &Shared,
@@ -285,8 +289,8 @@ impl Session {
         pause
     }
 
-    /// Prefetches the keys of the next pipelined requests into the CPU cache. Returns after how many requests to call
-    /// it again.
+    /// Prefetches the keys of the next pipelined requests into the CPU cache, up to `GROUP` at a time. Returns after
+    /// how many requests to call it again.
     #[inline]
     fn prefetch(&self, batch: &mut Batch<'_>, requests: &Requests) -> u64 {
         // Prefetching is useless if this thread will not read the keys (the client has not authenticated, or the mode
@@ -309,6 +313,7 @@ impl Session {
         self.on_wait_finished(&found.clone().into(), replies);
     }
 
+    /// Like `found`. The result also has the write's arrival times, for `QUORUMOR.TRACE`.
     pub(super) fn on_wait_finished(
         &mut self,
         WaitResult { found, arrivals }: &WaitResult,
@@ -333,6 +338,7 @@ impl Session {
         self.advance_reply_mode();
     }
 
+    /// Which size limits apply to the client's requests. They are tighter before it has authenticated.
     fn trust(&self) -> Trust {
         if self.authenticated { Trust::Authenticated } else { Trust::Stranger }
     }
@@ -412,8 +418,8 @@ impl Session {
         flow
     }
 
-    /// Decides whether a command runs now. The node may be catching up, its disk may be behind, or it may have to fetch
-    /// the command's script.
+    /// Decides whether a command executes now, is held, or is refused with `-LOADING`. It may have to wait because the
+    /// node is catching up, its disk is behind, or it has to fetch the command's script.
     #[inline]
     fn admit(&mut self, shared: &Shared, batch: &mut Batch<'_>, call: Call<'static, '_>) -> Gate {
         match self.loading.admit(batch, &self.handle, call.command, call.arguments.len()) {
@@ -484,7 +490,8 @@ impl Session {
         SessionFlow::Retry
     }
 
-    /// Queues, postpones, submits or executes an admitted command.
+    /// Handles a command that has passed `admit`: queues it for `EXEC`, holds it, submits it as a task or executes it
+    /// here.
     #[inline]
     fn execute(
         &mut self,
@@ -507,8 +514,8 @@ impl Session {
         // An asynchronous flush in eventual mode runs in the background, like a blocking command.
         let may_block = blocking::may_block(command, arguments)
             || (call.is_async_flush() && batch.requests.router.mode() == Mode::Eventual);
-        // If a transaction in flight has selected a database, the selection is undone if it aborts. These commands
-        // depend on the selection, so they wait for its outcome.
+        // A transaction in flight may contain a `SELECT`, which is undone if the transaction aborts. A blocking command
+        // must know its database, and another `SELECT` must not be undone with it, so both wait for the outcome.
         if self.in_flight.has_select && (may_block || command.verb == Verb::Select) {
             return SessionFlow::Retry;
         }
@@ -528,16 +535,16 @@ impl Session {
         if !self.in_flight.is_empty() && command.waits_for_earlier_commands() {
             return SessionFlow::Retry;
         }
-        // Take the home replica's lock first, and hold the request while another thread has it. `INFO` needs that lock,
-        // and would otherwise block the event loop. `PUBLISH` queues its message under the lock, so it cannot overtake
-        // the messages of a script that another loop is executing at that replica.
+        // For these two commands, take the home replica's lock first, and retry later if another thread has it. `INFO`
+        // needs that lock, and waiting for it would block the event loop. `PUBLISH` must not overtake the messages of a
+        // script that another event loop is executing at that replica, and that script runs under the lock.
         if matches!(command.verb, Verb::Publish | Verb::Info) && batch.ensure_free().is_err() {
             return self.wait_for_lock();
         }
         self.execute_in_batch(shared, batch, command, arguments, replies)
     }
 
-    /// Executes a command that submits no task. The batch may still hold a shard's lock.
+    /// Executes a command that submits no task. The batch may still have a shard locked.
     #[inline]
     fn execute_in_batch(
         &mut self,
@@ -586,8 +593,8 @@ impl Session {
 
     /// Returns `false` if this command must wait until the clients that are blocked on its keys have been served.
     fn may_run_now(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
-        // Two kinds of command are never held here. A blocking command queues behind the blocked clients by itself. A
-        // stale read must work without a quorum, and serving the blocked clients may need one.
+        // Two kinds of command never wait here. A blocking command joins the queue behind the blocked clients anyway. A
+        // stale read (after `READONLY`) must work without a quorum, and serving the blocked clients may need one.
         let is_stale_read = self.handle.reads_locally() && call.command.flags.has(Flags::READONLY);
         blocking::may_block(call.command, call.arguments)
             || is_stale_read
@@ -651,8 +658,9 @@ impl Session {
             },
             Verb::ClientId => replies.integer(i64::try_from(self.handle.id()).unwrap_or(i64::MAX)),
             Verb::ClientInfo => shared.clients().reply_one(&self.handle, replies),
-            // This client may just have pushed to the key on which the target is blocked. The target's next attempt
-            // starts only once that write is answered. So retry after that, instead of waiting for the target now.
+            // Suppose that this client pipelines `LPUSH k x` and then `CLIENT UNBLOCK` for a client that is blocked on
+            // `k`. That client's next attempt to pop starts only once the push is answered. So while this client has
+            // such a write unanswered, retry the command later, instead of waiting for the blocked client now.
             Verb::ClientKill | Verb::ClientUnblock if self.precedence.has_feeding_writes() => {
                 return SessionFlow::Retry;
             }

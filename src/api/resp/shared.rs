@@ -50,7 +50,8 @@ pub struct Shared {
     pub(super) settings: Settings,
     pub(super) address: SocketAddr,
     pub(super) clients: Arc<Clients>,
-    /// Keeps the node's key changes, and the pub/sub messages that are published elsewhere, coming to this listener.
+    /// This listener's registration with the node. While it exists, the node passes on its key changes and the pub/sub
+    /// messages that are published elsewhere.
     pub(super) node_events: Arc<Listener>,
     pub(super) subscriptions: Arc<Subscriptions>,
     /// The messages that this listener's clients have published, in sending order.
@@ -65,7 +66,8 @@ pub struct Shared {
     pub(super) blocked_clients: Arc<BlockedClients>,
     pub(super) slowlog: Arc<SlowLog>,
     pub(super) monitors: Arc<Monitors>,
-    /// Redis' encoding settings, which are only remembered.
+    /// Redis' encoding settings, such as `hash-max-listpack-entries`. Clients can set and read them, but they have no
+    /// effect.
     pub(super) thresholds: Arc<Thresholds>,
     /// If set, every connection uses TLS.
     pub(super) tls: Option<Tls>,

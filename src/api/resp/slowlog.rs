@@ -33,7 +33,7 @@ impl Excerpt {
     pub(super) fn of(command: &Command, arguments: Arguments<'_>) -> Self {
         let mut excerpt = Self::default();
         let count = arguments.len();
-        // If arguments are left out, the last place goes to a note with their number.
+        // If arguments are left out, the last of the `ARGUMENTS_MAX` is a note that says how many.
         let shown = if count > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { count };
         for argument in redacted(command, arguments).take(shown) {
             match argument.split_at_checked(ARGUMENT_BYTES_MAX) {
@@ -151,6 +151,7 @@ impl SlowLog {
             (2, _) => SHOWN_DEFAULT,
             (3, Some(count @ -1..)) => usize::try_from(count).unwrap_or(usize::MAX),
             (3, _) => return replies.error("ERR count should be greater than or equal to -1"),
+            // `Surplus` is the error for too many arguments.
             _ => return Refusal::Surplus.write(arguments, replies),
         };
         let entries = self.entries.lock();

@@ -61,6 +61,7 @@ pub(super) struct CommandStats {
     name: &'static str,
     hit_rule: HitRule,
     calls: Counter,
+    /// The calls that were refused before they ran. `failed` counts those that ran and replied with an error.
     pub(super) rejected: Counter,
     failed: Counter,
     nanos: Counter,

@@ -74,8 +74,8 @@ impl Threads {
         sum
     }
 
-    /// Makes these connections retry their held commands. Each was waiting either for blocked clients to be served, or
-    /// for another event loop to end its batch (see `waiting`).
+    /// Makes these connections retry the commands that they have delayed. Each was waiting either for blocked clients
+    /// to be served, or for another event loop to finish its batch of commands (see `waiting`).
     pub(super) fn resume(&self, keys: &[ConnectionKey]) {
         for same_loop in keys.chunk_by(|one, next| one.loop_index == next.loop_index) {
             let thread = &self.all[same_loop[0].loop_index];

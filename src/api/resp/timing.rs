@@ -1,8 +1,8 @@
 //! Measures command latency on one connection.
 //!
 //! The commands that a connection executes in one *tick* (iteration) of the event loop are timed together, from the
-//! start of the tick until the last reply may be sent. That includes waits for the disk and the quorum, and costs one
-//! clock read.
+//! start of the tick until the last reply may be sent. That time includes waits for the disk and the quorum. Timing
+//! them together costs only one clock read.
 
 use std::time::Instant;
 

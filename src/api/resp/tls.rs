@@ -136,6 +136,7 @@ pub(super) struct TlsSession {
     connection: ServerConnection,
     /// Whether the client has sent the first byte of a TLS handshake.
     has_seen_handshake: bool,
+    /// Whether the last read left nothing in the socket or in this session.
     is_drained: bool,
 }
 
@@ -218,12 +219,14 @@ impl TlsSession {
 
 /// Fails unless the client begins with a TLS handshake. A plaintext client is sent an explanation.
 fn expect_handshake(mut socket: &TcpStream, scratch: &mut [u8]) -> io::Result<()> {
+    // If the client has closed the connection, `peek` leaves this byte unchanged, and the TLS read then finds the end.
     let mut first = [HANDSHAKE];
     socket.peek(&mut first)?;
     if first == [HANDSHAKE] {
         return Ok(());
     }
-    // Closing with unread bytes would reset the connection and discard the error.
+    // Discard the request. Closing with unread bytes would reset the connection, and the client could lose the
+    // explanation.
     let _ = socket.read(scratch);
     let _ = socket.write(TLS_REQUIRED);
     Err(io::Error::new(ErrorKind::InvalidData, "the client does not use TLS"))

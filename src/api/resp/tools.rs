@@ -99,6 +99,7 @@ fn reply_pause(arguments: Arguments<'_>, replies: &mut Replies) {
     match (rest.len(), rest.at(1).to_ascii_lowercase().as_slice()) {
         (1, _) | (2, b"write" | b"all") => {}
         (2, _) => return replies.error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
+        // `Surplus` is the error for too many arguments.
         _ => return Refusal::Surplus.write(arguments, replies),
     }
     match integer(rest.at(0)) {

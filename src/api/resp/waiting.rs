@@ -9,11 +9,12 @@
 //!   round follows each write that may feed the key, each new waiter and each wake-up by a replica.
 //! - From such a write until its rounds have ended, commands that name the key are *held*: they stay in their
 //!   connection's input buffer and are retried. Blocking commands and stale reads are exempt.
-//! - A held pipeline waits only for the clients that blocked before it was first held. A consumer that was just served
-//!   may block again at once, and would otherwise hold the same pipeline again after each of its pushes.
+//! - A held pipeline waits only for the clients that blocked before it was first held. Suppose that B pipelines many
+//!   pushes, and that A blocks again as soon as it is served. If A's new wait counted too, B would be held again after
+//!   each of its pushes.
 //! - A push is normally not held if all waiters pop from the other end of the list, nor is an append to a stream. The
-//!   waiters get the same elements either way, and producers would otherwise alternate with consumers, one round trip
-//!   at a time.
+//!   waiters get the same elements whether they are served before or after it. If it were held, producers and consumers
+//!   would have to take turns, and each turn would cost a round trip.
 //! - Only one event loop at a time, the *owner*, executes commands on keys with waiters. Otherwise one loop could admit
 //!   an `LPOP`, and another loop could execute an `RPUSH` before that pop runs. The pop would then take the element
 //!   that belongs to a waiter.
@@ -21,7 +22,8 @@
 //! The order is not kept for keys that a script does not declare, nor between listeners.
 //!
 //! `BlockedClients` is the state that all event loops share, and `Precedence` is one connection's part. `table` has the
-//! queues, and `blocked` drives one waiter's command.
+//! queues, and `blocked` drives one waiter's command. A *batch* here is the commands that an event loop admits and
+//! submits in one iteration.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -63,8 +65,8 @@ pub(super) struct BlockedClients {
     owner: AtomicUsize,
     /// The connections of other loops that wait for the owner's batch to end.
     awaiting_owner: Mutex<Vec<ConnectionKey>>,
-    /// A counting filter: the number of waiters per bucket of key hashes, across all databases. A command whose keys
-    /// all have empty buckets skips the table's lock.
+    /// A counting filter: for each bucket of key hashes, how many waiters wait on such a key, in any database. If the
+    /// buckets of all of a command's keys are empty, no waiter is affected, and the command skips the table's lock.
     buckets: Box<[AtomicUsize]>,
     hasher: RandomState,
 }
@@ -74,7 +76,7 @@ pub(super) struct BlockedClients {
 pub(super) enum AttemptResult {
     /// The command has its reply, which may be an error.
     Done(Outcome),
-    /// The attempt found nothing. Holds the command to wait with, and its timeout.
+    /// The attempt found nothing. The fields are the command that the client should wait with, and its timeout.
     Blocked(Arc<BlockingCommand>, Duration),
 }
 
@@ -90,8 +92,8 @@ pub(super) struct WaitQueueEntry {
 /// Decides when one connection's commands may run, so that waiters take precedence over them.
 #[derive(Debug, Default)]
 pub(super) struct Precedence {
-    /// The arrival number that the next waiter would have got when this connection's buffered requests were first held.
-    /// Only the waiters with lower numbers were there before, so only they can hold those requests.
+    /// Set when this connection's pipeline is first held, to the arrival number that the next waiter will get. The
+    /// pipeline then waits only for the waiters with lower numbers, which had blocked before.
     arrival: Option<ArrivalNumber>,
     /// The keys that this connection's unanswered writes may feed.
     feeding: Vec<StoredKeyName>,
@@ -196,8 +198,9 @@ impl BlockedClients {
 }
 
 impl WaitQueueEntry {
-    /// Waits for the next result for this client: that of an attempt which it requested, or of any attempt that ends
-    /// its command. Returns `None` once the client has been removed.
+    /// Waits for the next result for this client. The client gets the result of its first attempt and of one that it
+    /// has requested with `wake`. Of any other attempt, it learns only if that completes its command. Returns `None`
+    /// once the client has been removed.
     pub(super) async fn next_result(&self) -> Option<AttemptResult> {
         self.results.recv().await.ok()
     }
@@ -272,7 +275,7 @@ impl Precedence {
 
     /// Ends the connection's part in an iteration of the event loop, and returns whether its last command was held.
     /// `has_buffered_requests` says whether the same pipeline continues in the next iteration. If it does not,
-    /// `arrival` is cleared, so that the client's next pipeline waits for all clients that have blocked by then.
+    /// `arrival_cutoff` is cleared, so that the client's next pipeline waits for all clients that have blocked by then.
     pub(super) fn end_tick(&mut self, has_buffered_requests: bool) -> bool {
         self.arrival = self.arrival.filter(|_| has_buffered_requests);
         std::mem::take(&mut self.is_held)
@@ -298,6 +301,7 @@ impl Precedence {
 struct TouchedKeys<'a> {
     /// The named keys that may have waiters, according to the filter.
     keys: Vec<&'a [u8]>,
+    /// Whether the command may feed one of `keys`.
     may_feed: bool,
     /// Whether the keys may be in another database than the selected one.
     spans_databases: bool,
@@ -318,6 +322,7 @@ impl<'a> TouchedKeys<'a> {
             self.may_feed |= may_feed(command);
             self.spans_databases |= matches!(command.name, "move" | "copy");
         }
+        // Within a transaction, a `SELECT` changes the database of the commands after it.
         self.spans_databases |= command.verb == Verb::Select;
         self.affects_all_keys |= matches!(command.name, "flushall" | "flushdb" | "client|unblock");
     }
@@ -368,6 +373,7 @@ fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
         "blmpop" => list_end_named_at(3 + keys.len()),
         "xread" => WaiterClass::Reader,
         "xreadgroup" => WaiterClass::Group(consumer_group_of(arguments).into()),
+        // `BZPOPMIN`, `BZPOPMAX` and `BZMPOP`.
         _ => WaiterClass::Sorted,
     };
     let has_destination = matches!(command.name, "blmove" | "brpoplpush");

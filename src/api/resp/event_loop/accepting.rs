@@ -22,7 +22,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// is admitted or rejected.
 const ACCEPTED_MAX: usize = 16;
 
-/// How many unanswered keepalive probes close a connection. As in Redis, they are spread over one more `KEEPALIVE`.
+/// How many unanswered keepalive probes close a connection. As in Redis, the first is sent after an idle time of
+/// `KEEPALIVE`, and together they take the same time again.
 const KEEPALIVE_PROBES: u32 = 3;
 
 /// The error for a remote client in protected mode. It follows Redis' text where that applies, and must be a single

@@ -21,6 +21,7 @@ fn decode(
     let mut chunk_sizes = chunk_sizes.iter().cycle();
     while !rest.is_empty() {
         let wanted = chunk_sizes.next().copied().unwrap_or(usize::MAX).max(1);
+        // As a connection does: get the free part of the buffer, read into it, and report how much was read.
         let space = requests.space(&pool).unwrap();
         let count = wanted.min(rest.len()).min(space.len());
         assert!(count > 0, "there is always room for the next read");
@@ -34,6 +35,7 @@ fn decode(
                 Err(error) => return (decoded, Some(error), requests),
             }
         }
+        // `rest` returns the buffer to the pool while the connection waits for more input.
         requests.rest(&pool);
     }
     (decoded, None, requests)

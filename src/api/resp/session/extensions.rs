@@ -1,9 +1,9 @@
 //! The `QUORUMOR.*` commands, which Redis does not have. They identify a write, trace it across the cluster, explain a
 //! key's value and summarize this node's data.
 //!
-//! `QUORUMOR.STAMP` returns the id of this connection's last write, in the format of `write_id`. At another node,
-//! `QUORUMOR.WAITFOR` waits until that write has arrived, so that a client that moves between nodes reads its own
-//! writes.
+//! `QUORUMOR.STAMP` returns the id of this connection's last write, in the format of `write_id`. The commands' syntax
+//! calls that id a `stamp`. At another node, `QUORUMOR.WAITFOR` waits until that write has arrived, so that a client
+//! that moves between nodes reads its own writes.
 
 use crate::api::resp::completions::{Found, WaitResult};
 use crate::api::resp::shared::{Shared, is_cluster};
@@ -295,7 +295,8 @@ fn reply_digest(shard: &Shard, replies: &mut Replies) {
     }
 }
 
-/// What a `Wait` waits for, beyond its single dot. `Wait` cannot gain these fields without breaking the public API.
+/// The details of a client's wait that `Wait` has no room for: it names at most one dot, and no shard. `Wait` is
+/// public, so it cannot gain these fields.
 #[derive(Debug, Default)]
 pub(in crate::api::resp) struct WaitTarget {
     /// For `QUORUMOR.WAITFOR` and `QUORUMOR.TRACE`: the shard of that dot.

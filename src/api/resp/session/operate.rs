@@ -1,7 +1,10 @@
 //! Executes commands on keys: turns a client's arguments into a task, submits it, and encodes its outcome as the reply.
 //!
-//! If the outcome arrives later, the reply is *deferred* and the task is *in flight*. `Busy` means that another thread
-//! holds the shard's lock: nothing was executed, and the command is retried.
+//! A task's outcome may arrive later, as in strong mode. Until then the task is *in flight*, and its reply is
+//! *deferred*: a position is reserved for it, so that replies keep the order of the commands.
+//!
+//! `batch` is the event loop's access to the shards, through which it submits the tasks of its connections. The error
+//! `Busy` means that another thread has locked the shard. Nothing was executed, and the command is retried.
 
 use super::{Session, SessionFlow};
 use crate::api::resp::command::{Command, Flags, Verb};
@@ -22,12 +25,14 @@ use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
 
-/// A command that Redis flags as fast counts as *brief*, that is, as running in constant time (`Client::is_brief`),
-/// only up to this many arguments.
+/// The most arguments that a command may have to count as running in constant time (`Client::is_brief`). It must also
+/// be `SET`, or have Redis' flag `fast`. Before any other command, the output that other threads left in the shard is
+/// flushed, so that it is not delayed for long.
 const BRIEF_ARGUMENTS_MAX: usize = 64;
 
 impl Session {
-    /// Submits an operation, `WATCH` or `EXEC`, unless it has to wait for the connection's tasks in flight.
+    /// Submits a command on keys, `WATCH` or `EXEC`. Returns `SessionFlow::Retry` instead if the command could overtake
+    /// the connection's tasks in flight, and must wait for their outcomes.
     #[inline]
     pub(super) fn submit(
         &mut self,
@@ -39,6 +44,7 @@ impl Session {
         let access = Access::of_command(call.command);
         let accepts_stale = access == Access::Read && self.handle.reads_locally();
         let path = order::path(access, accepts_stale, batch.place());
+        // `admit` returns the new value of `self.in_flight`, which is stored below only if this task is deferred too.
         let Some(in_flight_if_deferred) = self.in_flight.admit(access, path, batch.lock_number())
         else {
             return Ok(SessionFlow::Retry);
@@ -52,7 +58,8 @@ impl Session {
             is_writing: in_flight_if_deferred.is_writing(),
             is_brief,
         };
-        // The fast paths use keys as the client sent them, which are the stored names only in database 0.
+        // Outside database 0, a key is stored under a name that includes its database. The fast paths do not translate
+        // names.
         if path != Path::Queue
             && database == Database::DEFAULT
             && self.try_fast_path(batch, client, call, replies)?
@@ -72,10 +79,12 @@ impl Session {
                 // `None` means that the command was refused, so its reply is not deferred.
                 .unwrap_or(Ok(false)),
         };
-        // Only a deferred task counts as in flight. A refused write therefore does not delay the reads that follow it.
+        // A task that was answered at once is not in flight. So a write that was refused does not delay the reads
+        // behind it.
         if is_deferred? {
             self.in_flight = in_flight_if_deferred;
-            // Only an `EXEC` that contains a `SELECT` can have changed the database.
+            // Only an `EXEC` that contains a `SELECT` can have changed the database. That `SELECT` is undone if the
+            // transaction aborts, so later commands must wait for the outcome.
             self.in_flight.has_select = self.handle.database() != database;
         }
         Ok(SessionFlow::Continue)
@@ -84,8 +93,8 @@ impl Session {
     /// Returns the connection's settings that accompany each task.
     #[inline]
     pub(super) fn context(&self, batch: &Batch<'_>) -> Context {
-        // From wire level 26, the tasks of an import or restore are marked `is_copy`. They then choose their cells so
-        // that importing the same key at two nodes merges into one value.
+        // `quorumor import` and `restore --as-new` may write the same key at two nodes. From wire level 26 their tasks
+        // are marked `is_copy`, which makes them choose cells that merge into one value in that case.
         let is_copy = self.is_importing && batch.requests.wire_level() >= LEVEL_26;
         Context {
             database: self.handle.database(),
@@ -135,6 +144,7 @@ impl Session {
         let access = match command.verb {
             Verb::Get => Access::Lookup,
             // In a partitioned cluster, the keys of an `MGET` may be in several shards.
+            // `Place::Remote` stands for such a cluster here.
             Verb::Mget if batch.place() != Place::Remote => Access::Lookup,
             Verb::Set if arguments.len() == 3 => Access::of_set(arguments.at(1), arguments.at(2)),
             _ => return Ok(false),
@@ -158,7 +168,8 @@ impl Session {
         Ok(true)
     }
 
-    /// Submits a task, and either writes its reply or reserves its position. Returns whether the reply is deferred.
+    /// Submits a task. Writes its reply if the outcome is known at once, and otherwise reserves the reply's position.
+    /// Returns whether the reply is deferred.
     #[inline]
     fn submit_task(
         &mut self,
@@ -168,7 +179,8 @@ impl Session {
         task: &Task<'_>,
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
-        // `KEYS` has a fast path for a local read at a listener with one event loop.
+        // The fast path for `KEYS` reads the local replica page by page, and unlocks it in between. It is used only if
+        // the listener has no other event loops (*siblings*), whose clients could write between the pages.
         if let Step::Operation(Operation::Keys(Keys::All { pattern })) = task.step
             && order::path(Access::Lookup, client.accepts_stale, batch.place()) == Path::Read
             && !batch.has_siblings()
@@ -194,7 +206,7 @@ impl Session {
     }
 }
 
-/// Parses a call into a step of a task.
+/// Parses a command with its arguments into a `Step`: the body of a task, or one command of a transaction.
 ///
 /// - If the command cannot be part of a task, or the current mode refuses it, writes the error and returns `None`.
 /// - If its arguments are invalid, returns the error without writing it, because a transaction reports such errors only

@@ -6,8 +6,9 @@
 //!
 //! `EXEC` is one task, hence one write with one stamp, and readers see all of it or none. In eventual mode there is an
 //! exception: if part of the write is overwritten before a peer receives it, the rest may reach that peer separately.
-//! Eventual mode also gives no isolation. Other nodes' writes to the same keys may be ordered before or after the
-//! transaction, so `WATCH` counts as a conditional write there.
+//!
+//! Eventual mode also gives no isolation, because `WATCH` cannot see concurrent writes at other nodes. So it is refused
+//! there like other conditional writes, unless `--conditional-writes local` is set (`decides_locally`).
 //!
 //! *Keyless* commands, such as `PING` or `PUBLISH`, are not part of the task. The listener answers them when `EXEC`
 //! arrives, and interleaves their replies with the task's. The messages of `PUBLISH` are sent only once the task has
@@ -183,7 +184,7 @@ impl Transaction {
             return reply_error(replies, NESTED_WATCH);
         } else if batch.requests.router.mode() == Mode::Eventual && !context.decides_locally {
             self.watched.lock().failed = true;
-            // `Together` is the reason "makes several commands atomic".
+            // `Why::Together` makes the error say that the command needs strong mode to make several commands atomic.
             needs_strong(replies, "WATCH", Why::Together);
             return Ok(false);
         }
@@ -338,7 +339,8 @@ impl Session {
         let submitted = batch
             .submit(client, &batch_task(context, steps, &watched), || shared.answers().token());
         let Ok(submitted) = submitted else {
-            // The shard is busy, so `EXEC` will be retried. Repeating its keyless commands is harmless.
+            // The shard is busy, so `EXEC` will be retried: restore the transaction. Repeating its keyless commands is
+            // harmless.
             self.transaction.queued = Some(Queue { requests, bytes, is_aborted });
             *self.transaction.watched.lock() = watched;
             return Err(Busy);

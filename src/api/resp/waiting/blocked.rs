@@ -91,7 +91,8 @@ impl BlockingCommand {
         self.context.database
     }
 
-    /// Returns the command with the arguments that an attempt has resolved, such as the stream ID for `$`.
+    /// Returns the command with the arguments that its attempt has made concrete. For example, `XREAD`'s `$` becomes
+    /// the stream's last ID, so that later attempts find the entries that were added since.
     pub(super) fn resolved(&self, blocked: Blocked) -> Self {
         let mut resolved = self.clone();
         for (index, id) in blocked.resolved {

@@ -2,19 +2,23 @@
 //! does no I/O.
 //!
 //! Redis serves a key's waiters, oldest first, right after the write that gave them something. Here that takes separate
-//! requests, so the table makes other commands on the key wait meanwhile. The parent module has the full rules.
+//! requests, so the table delays other commands on the key meanwhile. The parent module has the full rules.
 //!
-//! - An *attempt* executes a waiter's command once. A *round* is a group of attempts that are sent together.
-//! - A key is *fed* if a write may have given its waiters something.
-//! - A waiter is *due* if it is new or a replica has woken it. Its client then expects the result of an attempt.
-//! - A command is *held* while earlier waiters must be served first.
+//! - An *attempt* executes a waiter's command once. A *round* is a group of attempts that are sent together. It is
+//!   unrelated to a gossip round.
+//! - A key is *fed* if a write may have given its waiters something to pop or read.
+//! - A waiter is *due* if it is new or a replica has woken it. Its client then expects the result of an attempt, even
+//!   if that finds nothing.
+//! - A command is *held* if it is delayed until earlier waiters have been served.
 //!
-//! A round tries only the oldest waiters of a key, because there may be far more waiters than elements. Their number is
-//! the round's *width*. If the round serves all of them, one of twice the width follows.
+//! Suppose that 100 clients wait in `BLPOP k`, and one element is pushed. Trying all of them would waste 99 attempts,
+//! so a round tries only the oldest 8. That number is the round's *width*. If the round serves all 8, there may be more
+//! elements, and a round of width 16 follows.
 //!
-//! A due waiter may be further back in the queue than that. While the key is being fed, the round *passes over* it,
-//! because the elements belong to the waiters before it. At other times the round tries it as well, and so *skips* the
-//! waiters between the width and it.
+//! Now suppose that waiter 50 is due. If `k` is fed, or a write to it is unanswered, any element belongs to the waiters
+//! before it. So the round passes over waiter 50, which stays due. Otherwise the round tries waiters 1 to 8 and also
+//! waiter 50, out of turn. A push during that round could give waiter 50 an element ahead of waiters 9 to 49, so
+//! commands on `k` are held until the round ends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -41,7 +45,8 @@ pub(super) type StoredKeyName = Arc<[u8]>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct ArrivalNumber(u64);
 
-/// How a waiter uses a key. If a consuming waiter finds nothing, later waiters of its class find nothing either.
+/// How a waiter uses a key. Waiters that pop or read for a group compete within their class: if one finds nothing, the
+/// later ones find nothing either.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum WaiterClass {
     /// Pops from the head of a list.
@@ -58,7 +63,8 @@ pub(super) enum WaiterClass {
     Destination,
 }
 
-/// A write that only appends, and so may give the same result whether the waiters are served before or after it.
+/// Where a command appends, if it does nothing else. Such a command may often run before the waiters are served,
+/// because it does not change what they get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Append {
     ListHead,
@@ -101,10 +107,10 @@ struct WaitQueue {
     width_doublings: u32,
     /// How many consecutive rounds have passed over a due waiter.
     rounds_passed_over: u8,
-    /// Whether the round in flight skips waiters. That is fair only while the key is not written, so all commands on
-    /// the key are held meanwhile.
+    /// Whether the round in flight tries a due waiter but not all waiters before it. That is fair only while the key is
+    /// not written, so commands on the key are held meanwhile.
     is_skipping: bool,
-    /// The connections whose next command is held, by arrival number and client id.
+    /// The connections whose next command is held, by the `arrival` of `hold_if_needed` and by client id.
     held: BTreeMap<(ArrivalNumber, u64), ConnectionKey>,
 }
 
@@ -126,9 +132,10 @@ pub(super) struct AttemptRound {
     disconnected: Vec<ArrivalNumber>,
     /// All keys of the round's waiters. No other round may include them until this one has ended.
     keys: BTreeSet<StoredKeyName>,
-    /// For each class with more waiters than the round's width: the key, and the last waiter within the width.
+    /// For each class with more waiters than the round's width: the key, and the last waiter within the width. If that
+    /// waiter is served, a wider round follows.
     last_tried: Vec<(StoredKeyName, ArrivalNumber)>,
-    /// The keys at which the round tries a due waiter while skipping some earlier waiters.
+    /// The keys at which the round tries a due waiter but not all waiters before it.
     skipping_keys: BTreeSet<StoredKeyName>,
 }
 
@@ -191,8 +198,8 @@ impl WaitQueue {
                     | (Some(Append::Stream), WaiterClass::Group(_) | WaiterClass::Reader)
             )
         };
-        // Even such an append must wait if commands are held or a due waiter keeps being passed over. A steady stream
-        // of appends would otherwise starve them.
+        // Even such an append must wait if other commands are held, or if a due waiter keeps being passed over. A
+        // steady stream of appends would otherwise keep the key fed for ever, and starve them.
         let may_overtake = self.held.is_empty()
             && !self.is_skipping
             && self.rounds_passed_over < PASSED_OVER_MAX
@@ -257,8 +264,9 @@ impl WaitTable {
         }
     }
 
-    /// Holds a command on this key if it has to wait for waiters from before `arrival`. Returns whether it is held, in
-    /// which case `client` is resumed later.
+    /// Holds a command on this key if waiters with numbers below `arrival` must be served first. `arrival` is what
+    /// `next_arrival` returned when the connection was first held, so later waiters do not delay it. Returns whether
+    /// the command is held, in which case `client` is resumed later.
     pub(super) fn hold_if_needed(
         &mut self,
         name: &[u8],
@@ -270,8 +278,8 @@ impl WaitTable {
         queue.map(|queue| queue.held.insert((arrival, client.id), client)).is_some()
     }
 
-    /// Records a write that may feed these keys, so that later commands on them are held. Returns the keys to pass to
-    /// [`Self::end_write`]: those with waiters, and the destinations of those waiters.
+    /// Records that a write to these keys has been sent, so that later commands on them are held. Returns the keys to
+    /// pass to [`Self::end_write`]: those with waiters, and the keys to which those waiters' `BLMOVE`s would push.
     pub(super) fn begin_write(&mut self, mut names: Vec<StoredKeyName>) -> Vec<StoredKeyName> {
         names.retain(|name| {
             self.queues.get(name).is_some_and(|it| it.source_waiters().next().is_some())
@@ -294,7 +302,8 @@ impl WaitTable {
     /// Starts and returns all rounds that are ready. A key is in at most one round at a time.
     pub(super) fn begin_rounds(&mut self) -> Vec<AttemptRound> {
         let (mut rounds, mut postponed) = (Vec::new(), VecDeque::new());
-        // A round that must wait for one of its keys reserves all of them, so that later rounds cannot starve it.
+        // A round may need several keys, one of which is still in another round. It is then postponed, and reserves all
+        // its keys. Otherwise later rounds could keep taking one of them, and starve it.
         let mut reserved = BTreeSet::new();
         while let Some(name) = self.pending.pop_front() {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
@@ -365,7 +374,8 @@ impl WaitTable {
         waiter.is_in_flight = false;
         // `blocked` is set if the attempt found nothing.
         let blocked = outcome.effects.take().and_then(|effects| effects.blocked);
-        // A `BLMOVE` reports a destination of the wrong type only after it has found an element to move.
+        // An error normally means that no element was taken. But the attempt may have written, and a `BLMOVE` reports a
+        // destination of the wrong type only after it has found an element to move.
         let may_have_found_element = |outcome: &Outcome| {
             !outcome.is_error()
                 || outcome.may_have_written()
@@ -373,7 +383,8 @@ impl WaitTable {
         };
         // The sends below fail only if the client has disconnected.
         match blocked {
-            // Only a due waiter is told that nothing was found. Any other is still parked at its replica.
+            // Only a due waiter is told that nothing was found. Any other is still parked at its replica, which will
+            // wake it.
             Some(blocked) if was_due => {
                 let timeout = blocked.timeout;
                 waiter.command = Arc::new(waiter.command.resolved(blocked));
@@ -381,8 +392,9 @@ impl WaitTable {
                     .results
                     .try_send(AttemptResult::Blocked(waiter.command.clone(), timeout));
             }
-            // An error ends the wait only if the waiter was due, or if there may have been an element for it.
-            // Otherwise, as when the key has been set to another type, the waiter keeps waiting.
+            // A successful attempt ends the wait. An error does so only if the waiter was due, or if there may have
+            // been an element for it. Otherwise, as when the key has been set to another type, the waiter keeps
+            // waiting.
             None if was_due || may_have_found_element(&outcome) => {
                 let _ = waiter.results.try_send(AttemptResult::Done(outcome));
                 let destinations = waiter.destination_keys().cloned().collect();
@@ -419,10 +431,10 @@ impl WaitTable {
                     round.last_tried.push((name.clone(), *last));
                 }
             }
-            // Include due waiters from further back only if the key is not being fed. Otherwise they could take
-            // elements that belong to the waiters before them.
+            // Also try the due waiters beyond the width, but only if no write may have fed the key. Otherwise they
+            // could take elements that belong to the waiters before them.
             if !queue.is_fed && queue.unanswered_writes == 0 {
-                // This key's entries are at the end of `last_tried`.
+                // This key's entries are at the end of `last_within_width`.
                 let mut last_tried_here =
                     round.last_tried.iter().rev().take_while(|(key, _)| *key == name);
                 let has_due_beyond_width =
@@ -485,8 +497,9 @@ impl WaitTable {
         }
     }
 
-    /// Extends a list of keys, transitively, by the destinations to which their oldest waiters would move an element.
-    /// Keys without a queue are left out.
+    /// Adds to a list of keys those that their waiters may feed in turn. For example, a push to `a` serves `BLMOVE a
+    /// b`, which pushes to `b`, whose waiters may push to `c`. Only the oldest `WIDTH_MIN` waiters of each class are
+    /// followed. Keys without a queue are left out.
     fn with_destinations(&self, mut worklist: Vec<StoredKeyName>) -> Vec<StoredKeyName> {
         let mut all = BTreeSet::new();
         while let Some(name) = worklist.pop() {
