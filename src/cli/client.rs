@@ -373,6 +373,7 @@ impl Connection {
         // counts as a change, except `/inspect` and those whose query ends in `dry-run`.
         let is_change = method == Method::POST && !path.ends_with("dry-run") && path != "/inspect";
         let request = Request::builder().method(method).uri(path);
+        // The node requires `HEADER` on a POST, because a page of another site cannot make a browser send it.
         let mut request = request.header(HOST, self.address.to_string()).header(HEADER, "1");
         if let Some(password) = &self.password {
             // Use Basic authentication, because a Bearer token cannot carry arbitrary bytes.

@@ -366,8 +366,8 @@ pub async fn run(args: CompareArgs) -> Exit {
     }
 }
 
-/// Like `run`, but with all flags, including those that the released `CompareArgs` lacks (`Options::more`). Dispatches
-/// to the kind of comparison that the flags ask for.
+/// Like `run`, but with all flags. `CompareArgs` is released and cannot gain fields, so later flags are in
+/// `Options::more`. Dispatches to the kind of comparison that the flags ask for.
 pub(super) async fn run_with(given: Options) -> Exit {
     let order_hint = named::argument_order_hint(&given);
     for warning in given.lists.ambiguity_warnings.iter().chain(&order_hint) {

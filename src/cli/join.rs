@@ -21,7 +21,7 @@ use crate::net::invitation::Code;
 /// case the inviter runs in another folder.
 const LOCAL_INSTANCES: usize = 5;
 
-/// The line of the stored settings that marks a directory as FaceTwit's.
+/// This line in the stored settings marks a data directory that FaceTwit has joined or created.
 pub(super) const BY_FACETWIT: &str = "# `quorumor facetwit` starts as this member.\n";
 
 /// The program that joins.
@@ -31,7 +31,8 @@ pub(super) enum JoiningProgram {
     #[default]
     Node,
     /// FaceTwit's guided steps write keys and switch the mode, which could harm a cluster that has another purpose.
-    /// Without a flag, it therefore resumes only a cluster that FaceTwit itself has joined or created.
+    /// When it is started without `--join` or `--secret-file`, it therefore resumes only from a directory that is
+    /// marked with `BY_FACETWIT`.
     FaceTwit,
 }
 
@@ -61,8 +62,8 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
         );
     }
     let data = stored::directory_for("--join", settings)?;
-    // Recognize a code that was already redeemed, so that the same command restarts the node long after the code has
-    // expired.
+    // The stored settings begin with a line that names the redeemed code. Look for that line, so that the same command
+    // restarts the node long after the code has expired.
     let heading = heading(code);
     // With `--merge`, an existing secret must stay until the merge has worked. So the new one goes into separate files.
     let replaces_secret = settings.merge && JoinFiles::JOINED.secret_file(data).exists();

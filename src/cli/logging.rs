@@ -1,4 +1,4 @@
-//! Starts `env_logger`, and keeps the peers of one process from each printing the same line.
+//! Starts `env_logger`. If several nodes run in one process, it keeps them from each printing the same line.
 
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};

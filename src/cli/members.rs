@@ -13,7 +13,8 @@ use super::exit::print;
 use super::shards::follow_moves;
 use crate::text::short_id;
 
-/// How long a node may take to answer `/leave`: a partitioned one waits a minute for its moves.
+/// How long a node may take to answer `/leave`. A node of a partitioned cluster waits up to a minute for its replicas
+/// to move before it answers.
 const LEAVE_TIME: Duration = Duration::from_secs(80);
 
 /// Lists the cluster's members as one node sees them.
@@ -82,6 +83,7 @@ pub struct RetireArgs {
 /// Lists the members.
 pub async fn list(mut args: MembersArgs) -> Exit {
     args.peer.select(args.address.take());
+    // A wait of zero means that the node should answer at once. `fetch` adds a margin to get its timeout.
     let answer = fetch(&args.peer.http, Method::GET, "/members", Duration::ZERO).await;
     args.peer.http.show(answer, args.json, members_table)
 }
@@ -107,7 +109,8 @@ async fn await_leave(node: &Endpoint) -> Result<Value, FetchError> {
     let mut path = "/leave";
     loop {
         match fetch(node, Method::POST, path, LEAVE_TIME).await {
-            // The moves are still running. `?wait` only waits, so that polling cannot restart a cancelled leave.
+            // The replicas are still moving, so ask again. Use `?wait`, which does not start a leave: if somebody has
+            // cancelled the leave meanwhile, another `/leave` would restart it.
             Err(FetchError::Refused(StatusCode::ACCEPTED, _)) => path = "/leave?wait",
             answer => return answer,
         }
@@ -160,15 +163,16 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
         retired.map(|answer| format!("{answer:#}\n")).collect()
     } else {
         print_warning(&last_success);
-        // `caution` warns that this node was in a minority, which can now become a separate cluster. Search all
-        // responses for it, because the later ones lack it once the retirements have turned the minority into a
-        // majority.
+        // `caution` warns that this node was in a minority, which can now become a separate cluster. Each retirement
+        // shrinks the cluster, so the minority may have become a majority before the last one. Then only the earlier
+        // answers have the warning.
         if let Some(caution) = answers.iter().find_map(|it| it["caution"].as_str()) {
             eprintln!("quorumor: {caution}");
         }
         retired.map(|answer| outcome_line(answer, "is retired")).collect()
     };
-    // `is_missed` says that strong mode still needs the votes of absent members, so retiring has not helped.
+    // `is_missed` says that strong mode is stuck: a retired member still counts as a voter, and too few voters are up
+    // to remove it.
     let lacks_quorum = last_success.get("is_missed").and_then(Value::as_bool) == Some(true);
     match print(&output) {
         Exit::Ok => failure.unwrap_or(if lacks_quorum { Exit::WrongMode } else { Exit::Ok }),
@@ -176,8 +180,11 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
     }
 }
 
-/// If the last of several arguments is an address, removes it, selects that node and returns the argument. A bare word
-/// could be a host or a member: it is a member if it follows a comma, or names a member that is not up.
+/// If the last of several arguments is a node's address, removes it from `args.words`, makes it the node to contact,
+/// and returns it.
+///
+/// In `retire ada eve`, `eve` could be a host or a member. It counts as a member if it follows a comma, or names a
+/// member that is not up.
 async fn take_address(args: &mut RetireArgs) -> Option<String> {
     let [.., before, last] = &args.words[..] else { return None };
     let address = last.parse().ok().filter(|_| !before.ends_with(','))?;
@@ -190,7 +197,7 @@ async fn take_address(args: &mut RetireArgs) -> Option<String> {
 
 /// Whether a node knows `argument` as a member that is not up.
 async fn is_absent(node: &Endpoint, argument: &str) -> bool {
-    // Send no password: it may be meant for another node, and this route needs none.
+    // Send no password: it may be meant for the node that `argument` names, and `/members` needs none.
     let node = node.without_password();
     let members = fetch(&node, Method::GET, "/members", Duration::ZERO).await.unwrap_or_default();
     // Do not mistake a port number for the prefix of a member's id.

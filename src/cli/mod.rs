@@ -167,7 +167,8 @@ fn parse_command() -> Command {
     let parser = if wants_short_help { help::shorten(program()) } else { program() };
     let matches =
         parser.try_get_matches_from(arguments).unwrap_or_else(|error| usage::exit(&error));
-    // Find another argument that names a node beside `--http`. `status` is exempt, because its ADDR has the id `http`.
+    // Look for a second argument that names a node, beside `--http`. `status` is exempt: its ADDR argument itself has
+    // the clap id `http`.
     let second_address = matches.subcommand().and_then(|(name, given)| {
         let is_typed = |id: &str| {
             given.ids().any(|it| it == id)

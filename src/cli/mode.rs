@@ -139,6 +139,7 @@ pub async fn run(mut args: ModeArgs) -> Exit {
         "unreachable" => Exit::Unreachable,
         "unsupported" => Exit::Usage,
         "no-member" => Exit::NotFound,
+        // This exit code also stands for a cluster without a primary.
         "no-quorum" => Exit::WrongMode,
         "cannot-leave-out" | "underway" => Exit::Refused,
         "aborted" => Exit::Failed,
@@ -181,6 +182,7 @@ async fn print_progress(args: &ModeArgs) -> Result<Value, FetchError> {
     let mut last_printed = String::new();
     loop {
         task::sleep(POLL_INTERVAL).await;
+        // `fetch` adds its own timeout to the time given here, which is how long the node is expected to wait.
         let status = fetch(&args.peer.http, Method::GET, "/status", Duration::ZERO).await;
         let Ok(status) = status else { continue };
         let Some(message) = status.get("strong").and_then(progress_message) else { continue };
@@ -197,7 +199,7 @@ fn progress_message(strong: &Value) -> Option<String> {
     if !waits_for.is_empty() {
         return Some(format!("waiting for {}", waits_for.join(", ")));
     }
-    // `posture` says how the node answers requests.
+    // `posture` says how the node answers requests, and `held` means that it pauses them.
     let is_held = strong.get("posture").and_then(Value::as_str) == Some("held");
     is_held.then(|| "client requests are paused".to_owned())
 }
@@ -229,7 +231,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
     if !voters.is_empty() && (text("mode") != "eventual" || is_set("switching")) {
         let local_progress = match strong.get("applied").and_then(Value::as_u64) {
             Some(slots) => format!("{} applied here", counted(slots, "slot")),
-            // This node does not apply the log itself. Show how many of the log's writes it holds.
+            // This node does not apply the log itself. Show how many of the log's writes it has received (`held`).
             None => {
                 format!("{} of its {} here", number("held"), counted(number("written"), "write"))
             }

@@ -1,8 +1,10 @@
 //! `quorumor node`: resolves the settings, starts one node with its listeners, and shuts it down cleanly.
 //!
-//! A setting that the flags and the `--config` file leave unset may come from two more places: from what `--create` or
-//! `--join` has *stored* in the data directory, and from the node's *siblings*, which are the other `--instance` nodes
-//! in the same folder.
+//! A setting that the flags and the `--config` file leave unset may come from two more places:
+//!
+//! - The data directory, in which `--create` and `--join` store the secret and the cluster's settings (module
+//!   `stored`).
+//! - The other `--instance` nodes in the same folder (module `siblings`).
 
 mod banner;
 pub(super) mod last_directory;
@@ -124,8 +126,9 @@ pub async fn run(args: NodeArgs) -> Exit {
     };
     disable_purge_delay_if_low_memory(serving.node.config().memory_bytes_max);
     siblings::announce(&serving.node, &settings);
-    // Keep running even if the banner cannot be printed.
+    // Remember this directory for later starts. The banner may point out the one that was used before.
     let previous_directory = last_directory::replace_record(&settings);
+    // Keep running even if the banner cannot be printed.
     print(&banner::text(&serving, &settings, &start_context, previous_directory));
     // Flush first, because scripts read the banner as soon as the ready file exists.
     crate::task::spawn_blocking(super::terminal::flush).await;
@@ -134,11 +137,14 @@ pub async fn run(args: NodeArgs) -> Exit {
     {
         return Exit::Failed.because(format!("cannot write {}: {error}", path.display()));
     }
-    // These futures run beside the node and never complete, so that only a signal ends `stop`.
+    // These futures run beside the node and never complete, so that only a signal ends `stop`. The first tells a
+    // service manager, such as systemd, that the node has started.
     let notify_started = Box::pin(async {
         notify::when_started(&serving.node).await;
         future::pending().await
     });
+    // After `--create`, serve the join code that the banner has printed. After `--join --merge`, replace the stored
+    // secret with the new cluster's once the node replicates with it.
     let invite_or_merge = Box::pin(async {
         if start_context.prints_join_code {
             invite::serve_initial(&serving.http, &serving.node, &settings, JoiningProgram::Node)
@@ -167,8 +173,9 @@ pub async fn run(args: NodeArgs) -> Exit {
     exit
 }
 
-/// Makes the allocator return freed memory immediately if the memory limit is small. With large values, about 50 MB of
-/// freed memory would otherwise await its delayed purge, which a small limit has no room for.
+/// Makes the allocator return freed memory to the system immediately if the memory limit is small. By default mimalloc
+/// waits a while before it does that (its *purge delay*). With large values it then keeps about 50 MB of freed memory,
+/// which a small limit has no room for.
 fn disable_purge_delay_if_low_memory(limit: Option<usize>) {
     const TIGHT_BYTES_MAX: usize = 200 << 20;
     if limit.is_some_and(|it| it <= TIGHT_BYTES_MAX)
@@ -183,20 +190,24 @@ fn disable_purge_delay_if_low_memory(limit: Option<usize>) {
 async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Exit> {
     let settings = args.settings.with_config_file(args.config.as_deref())?;
     check_free(&settings, args.create, args.join.is_some())?;
-    // Examine the directory for the banner before anything is stored in it.
+    // The banner describes the directory as it was found, so examine it before anything is stored in it.
     let is_new = settings.data_directory().is_some_and(last_directory::is_new);
     let existing_data_notice =
         settings.data_directory().filter(|_| args.create).and_then(banner::describe_kept_data);
     if args.join.is_none() {
         siblings::copy_secret(&settings)?;
     }
+    // `create` returns whether to invite other machines, which is so if the directory records no other member.
     let prints_join_code = args.create && stored::create(&settings, stored::NO_HEADING)?;
     let settings = join::resolve_settings(settings, args.join, JoiningProgram::Node).await?;
     let settings = siblings::add_peers_and_shared_settings(settings);
     siblings::check_related(&settings)?;
-    // A member that is started without its secret would run alone, so refuse that. The user can insist by giving
-    // `--listen` a host, other than this machine's name if that resolves to loopback. For an in-memory node any
-    // `--listen` is enough, because it is then taken for a throwaway node. In both cases the banner has a warning.
+    // A member of a cluster with a secret cannot link with its peers without that secret, and would run alone. So
+    // refuse to start it, unless `--listen` shows that the user wants this. The banner then has a warning.
+    //
+    // A node with a data directory needs a `--listen` with a host. A bare port is not enough, and neither is this
+    // machine's own name if that resolves to loopback (`OwnName`). For an in-memory node any `--listen` is enough,
+    // because it is then taken for a throwaway node.
     let requires_secret = settings.data_directory().is_some() || settings.listen.is_none();
     match (stored::missing_secret(&settings).filter(|_| requires_secret), settings.listen) {
         (Some(reason), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
@@ -207,10 +218,12 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     }
 }
 
-/// Refuses to start if the directory or the ports are in use. Reports nothing if the settings are invalid, so that the
-/// user sees that more important error first.
+/// Refuses to start if the data directory or one of the ports is in use. If the settings are also invalid, it returns
+/// `Ok`, so that the start goes on and reports that more important error instead.
 fn check_free(settings: &Settings, has_create_flag: bool, has_join_flag: bool) -> Result<(), Exit> {
     let data = settings.data_directory();
+    // The default listen address depends on whether the node has a secret. `--create` and `--join` have not run yet, so
+    // predict that.
     let brings_secret = has_create_flag || has_join_flag || settings.secret_file.is_some();
     let is_locked = data.and_then(lock_holder).is_some();
     let has_secret =
@@ -231,8 +244,9 @@ fn check_free(settings: &Settings, has_create_flag: bool, has_join_flag: bool) -
     let instance = siblings::lowest_free_instance(settings).filter(|_| is_locked);
     let instance_addresses = addresses(&Settings { instance, ..settings.clone() });
     let suggested_instance = instance.map(|instance| (instance, &instance_addresses[..]));
-    // A node that has neither a cluster nor peers is probably meant to join the node that holds its ports. It then gets
-    // a further hint, unless the report suggests an instance already.
+    // If the ports are taken, and this node has neither a cluster nor peers, the user probably wants it to join the
+    // node that has those ports. So add a hint on how to do that. If the directory is locked, the report already
+    // suggests an instance.
     let has_cluster_or_peers = (has_secret && !has_create_flag) || !settings.peer.is_empty();
     match occupied::in_use_message(data, &addresses(settings), suggested_instance).filter(|_| is_valid()) {
     None => Ok(()),
@@ -332,6 +346,7 @@ async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
         HttpListener::open_with_access(node.clone(), address, access).await.map_err(|error| {
             bind_error("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
+    // Lets the dashboard run `compare`.
     http.offer_comparison(super::compare::dashboard::compare);
     invite::register_route(&http, &node, settings, JoiningProgram::Node);
     Ok(ServingNode { node, resp, http, tls })
@@ -350,8 +365,8 @@ pub(super) fn is_salvageable(error: &StartError) -> bool {
     )
 }
 
-/// Returns this node's index in a network profile, found by its listen address. A profile without addresses applies
-/// only its default link, so any index works.
+/// Returns this node's index in a network profile, found by its listen address. If the profile lists no addresses, all
+/// links get its default settings, so any index works.
 fn index_in_profile(profile: &Profile, settings: &Settings) -> Result<usize, InvalidSetting> {
     let addresses = profile.addresses();
     if addresses.is_empty() {
@@ -421,7 +436,8 @@ fn emulation(settings: &Settings) -> Result<Option<Emulation>, InvalidSetting> {
     Ok(Some(Emulation::new(profile, index, fastrand::u64(..))))
 }
 
-/// The settings that would stop a start, each with the name of its `doctor` check.
+/// Describes each invalid setting that would prevent a start. Each description comes with the name of the check under
+/// which `quorumor doctor` reports it.
 pub(super) fn problems(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
     let checks = [
         ("password", http_access(settings).err()),

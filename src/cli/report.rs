@@ -76,7 +76,8 @@ fn render(args: &ReportArgs) -> Result<(String, String), String> {
     let mut comparisons = Vec::new();
     for path in args.inputs() {
         let unreadable = |error| format!("cannot read {}: {error}", path.display());
-        // Only ordinary comparisons can be drawn together. A file from `--peak` or `lecture` is a report by itself.
+        // Only comparisons at a fixed load (`Load`) can be drawn together. A file from `compare --peak` or `compare
+        // lecture` is a report by itself.
         let single_file_report = match File::read(path).map_err(unreadable)? {
             File::Report(Saved::Load(comparison)) => {
                 let name = printable(&path.display().to_string());

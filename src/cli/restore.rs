@@ -256,8 +256,8 @@ async fn send(args: RestoreArgs) -> Exit {
     }
 }
 
-/// Formats the result. The node counts values, and a collection can be restored in part. So the text counts keys only
-/// if everything was restored, or if each key has one value.
+/// Formats the result. The node counts restored values, not keys, and a collection has many values, of which only some
+/// may be restored. So the text says how many keys were restored only if all values were, or if each key has one value.
 fn describe(Restored { restored, known, older, .. }: Restored, sent: KeyCount) -> String {
     let (keys, values) = (counted(sent.keys, "key"), sent.values);
     let rest = format!("{known} already known, {older} superseded");

@@ -1,8 +1,11 @@
 //! The secret, the node's name and the shared settings that `--create` and `--join` keep in the data directory, so that
 //! later starts need no flags.
 //!
-//! `JoinFiles` names a secret file with its settings file. `JOINED` is the pair in use. `MERGING` comes from `--join
-//! --merge`, and replaces it once the merge has worked. *Shared* settings must be the same on all members.
+//! *Shared* settings are those that must be the same on all members.
+//!
+//! The secret and the settings are stored in two files, and a `JoinFiles` value names such a pair. A normal start uses
+//! the pair `JOINED`. With `--join --merge`, a node brings its data from one cluster into another. The new cluster's
+//! pair is then stored as `MERGING`, and replaces `JOINED` only once the node replicates with that cluster.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +22,7 @@ use crate::server::admin::cluster_file::ClusterRecord;
 use crate::storage::{Directory, lock_holder};
 use crate::{system, task};
 
-/// For `create`, if the stored settings need no comment at their start.
+/// The `heading` to pass to `create` if the settings file needs no comment at its top.
 pub(super) const NO_HEADING: &str = "";
 
 /// How often a merging node checks whether it has linked with its new cluster.
@@ -43,9 +46,9 @@ impl JoinFiles {
             mut peer,
             ..
         } = Settings::read(&self.settings_file(data))?;
-        // The stored peer is the inviter. Until its first link the node knows no other member, and without the
-        // inviter's address it would start a cluster of its own. Once it has recorded members, it no longer needs that
-        // address.
+        // The stored `peer` is the address of the member that invited this node. Before its first link the node knows
+        // no other member, and without that address it would start a cluster of its own. Once the directory records
+        // other members, the node no longer needs the address.
         if self == Self::JOINED && knows_members(data) {
             peer.clear();
         }
@@ -100,9 +103,15 @@ pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
     }
 }
 
-/// Stores a new secret, or the one in `settings.secret_file`, unless one is stored already. This implements `--create`,
-/// and also copies the secret of another `--instance`. The stored settings begin with `heading`. Returns whether to
-/// open an invitation, which is the case if the directory records no other member.
+/// Stores a secret and the settings in the data directory. The secret is the one in `settings.secret_file`, or else a
+/// new one. The settings file begins with `heading`. If the directory has a secret already, this only checks that
+/// `settings` agree with what is stored.
+///
+/// This implements `--create`. A further `--instance` on one machine also uses it, to store the secret that it inherits
+/// from another instance.
+///
+/// Returns whether the node should print a code for joining, which is the case if the directory records no other
+/// member.
 pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
     // Validate before storing, because an invalid name would make later starts fail.
     if let Some(invalid) = name_problem("--cluster", settings.cluster.as_deref()) {
@@ -120,7 +129,7 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
         let secret = settings.secret_file.as_deref().map_or_else(Secret::generate, Secret::read);
         let secret = secret.map_err(|error| Exit::Refused.because(error))?;
         let directory = open(data)?;
-        // A directory that has been used keeps its own layout.
+        // A directory with a journal already has a layout (`--shards` and `--replicas`), so store none for it.
         let layout = layout.filter(|_| !directory.has_journal().unwrap_or(true));
         let text = heading.to_owned() + &name_toml(settings, data) + &settings.shared_toml(layout);
         JoinFiles::JOINED
@@ -130,8 +139,8 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
     Ok(!knows_members(data))
 }
 
-/// Refuses a `--create` whose secret or shared settings differ from the stored ones, which the next plain start would
-/// use.
+/// Refuses a `--create` whose secret or shared settings differ from the stored ones. Otherwise the node would run with
+/// the given values now, and with the stored ones after its next start without flags.
 fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
     let (secret_path, settings_path) =
         (JoinFiles::JOINED.secret_file(data), JoinFiles::JOINED.settings_file(data));
@@ -171,8 +180,11 @@ pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
     })
 }
 
-/// Returns a warning if `--durability none` ignores a stopped member's directory. Its secret is not used implicitly,
-/// because a scratch node could then retire that member and write to its cluster.
+/// Returns a warning if the node runs in memory (`--durability none`), although its usual data directory belongs to a
+/// cluster member that is not running.
+///
+/// The node deliberately does not use that directory's secret. If it did, a node that was started only for a test would
+/// join the real cluster, where it could retire the stopped member and write data.
 fn ignored_member_warning(settings: &Settings) -> Option<String> {
     let data = settings.instance().directory(settings.first_directory());
     let secret = JoinFiles::JOINED.secret_file(&data);
@@ -185,7 +197,8 @@ fn ignored_member_warning(settings: &Settings) -> Option<String> {
     })
 }
 
-/// Replaces the stored secret with the one from `--join --merge`, once the node replicates with a peer that has it.
+/// Completes `--join --merge`. Waits until the node replicates with a peer of the new cluster, and then replaces the
+/// `JOINED` files by the `MERGING` ones. Does nothing after any other start.
 pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
     let is_merging =
         |data: &&Path| settings.secret_file == Some(JoinFiles::MERGING.secret_file(data));

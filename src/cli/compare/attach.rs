@@ -151,8 +151,8 @@ pub(super) async fn measure(
     result.map_err(|error| exit_and_message(endpoint, &error))
 }
 
-/// Returns the command that repeats the comparison, without the flags whose values come from the cluster. An empty axis
-/// means that the user did not give its flag.
+/// Returns the command that repeats the comparison, without the flags whose values come from the cluster. `axes` has
+/// the list of values to compare for each flag, and a list is empty if the user did not give that flag.
 pub(super) fn command_line(endpoint: &dyn Display, attached: &Attached<'_>) -> String {
     let axes = attached.axes;
     let command = axes.command_line(attached.config, |flag| match flag {

@@ -45,6 +45,7 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
     match (write_sheet(options, &sheet), Grade::worst(&sheet.grades)) {
         (Err(error), _) => Exit::Failed.because(error),
         (Ok(printed), GradeOutcome::Pass) => printed,
+        // A failed grade has the same exit code as a comparison that did not converge.
         (_, GradeOutcome::Fail) => Exit::NotConverged,
         (_, GradeOutcome::Error) => Exit::Failed,
     }

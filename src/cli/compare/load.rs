@@ -1,6 +1,6 @@
 //! The usual kind of `compare`: measures clusters under a fixed rate of writes, and writes the report.
 //!
-//! With `--attach` the cluster is a running one. Otherwise `runs` executes the plan in this process.
+//! With `--attach` the cluster is a running one. Otherwise the module `runs` executes the plan in this process.
 
 use super::runs::export_failed;
 use super::{
@@ -46,6 +46,7 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
     let export = options.more.export.as_deref().map(Export::create).transpose();
     let mut export = export.map_err(|it| usage_error(export_failed(it)))?;
 
+    // `has_contrast` says that a question has added rows without eager push, only for reference.
     let (question, has_contrast) = (options.more.question.clone(), options.lists.has_contrast);
     let mut measured = Measurements { question, has_contrast, ..Measurements::default() };
     let mut failed = match options.endpoint() {

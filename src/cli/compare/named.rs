@@ -7,7 +7,8 @@ use super::Options;
 use crate::lab::questions::{LECTURE, Question};
 use crate::lab::summary::lecture;
 
-/// Returns the parser of NAME, which accepts each question's name, and `lecture` for all of them.
+/// Returns the parser of NAME. It accepts the name of each question in `LECTURE`, which lists all questions, and
+/// `lecture` (`lecture::KIND`) to run them all.
 pub(super) fn name_parser() -> PossibleValuesParser {
     let questions = LECTURE.map(|it| PossibleValue::new(it.name).help(it.title()));
     let all = PossibleValue::new(lecture::KIND).help("All of these, for a handout with --html");
@@ -25,7 +26,9 @@ pub(super) fn with_defaults(
     let is_unset = |default: &&str| {
         default["--".len()..].split('=').next().is_none_or(|name| !given.contains(&name))
     };
+    // The defaults differ with `--attach`, which is given if there is an `endpoint`.
     let defaults = question.defaults(user_options.endpoint().is_some()).split(' ').filter(is_unset);
+    // `lists.arguments` has the user's command line, with each value as a complete `--flag=value` argument.
     let user_arguments = user_options.lists.arguments.iter().map(|(_, argument)| argument.clone());
     let arguments = user_arguments.chain(defaults.map(Into::into));
     let parser = Options::augment_args(Command::new("compare").no_binary_name(true));
@@ -45,8 +48,8 @@ pub(super) fn with_defaults(
     Ok(options)
 }
 
-/// Returns a hint if a question's name was parsed as the host of `--attach`. That is not an error, because a host may
-/// really have that name.
+/// Returns a hint if a question's name was parsed as the host of `--attach`, as in `compare --attach failover`. That is
+/// not an error, because a host may really have that name.
 pub(super) fn argument_order_hint(options: &Options) -> Option<String> {
     let mut names = LECTURE.iter().map(|it| it.name).chain([lecture::KIND]);
     let arguments = &options.lists.arguments;

@@ -25,8 +25,9 @@ use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::strong::VOTERS_MAX;
 
-// The `mut_arg` attributes widen the flags of `CompareArgs`. A `Level` is a mode with an optional guarantee, and a
-// `Method` is any gossip strategy.
+// The `mut_arg` attributes let two flags of `CompareArgs` accept more values. `--consistency` takes a `Level`: a mode,
+// or eventual mode with a guarantee such as `session`. `--strategies` takes a `Method`, which includes the variants in
+// `STRATEGIES_HELP`.
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("consistency", |arg| arg.default_value(None).value_parser(value_parser!(Level)).help(CONSISTENCY_HELP)))]
 #[command(mut_arg("strategies", |arg| arg.value_parser(value_parser!(Method)).help(STRATEGIES_HELP)))]
@@ -74,8 +75,8 @@ pub(super) struct Lists {
     pub(super) given_ids: Vec<String>,
     /// Each value on the command line, as the flag's name and a complete `--flag=value` argument.
     pub(super) arguments: Vec<(String, OsString)>,
-    /// Whether a question's default strategies include some only for reference, which the fixed bounds of `--fail-if`
-    /// skip.
+    /// Whether the question has added strategies without eager push only as a contrast, and the user has not chosen
+    /// them. The fixed thresholds of `--fail-if` do not apply to their rows.
     pub(super) has_contrast: bool,
 }
 
@@ -131,7 +132,7 @@ impl FromArgMatches for Lists {
     }
 }
 
-/// Rebuilds the command line for `Lists::arguments`, with one `--flag=value` per value and without NAME.
+/// Rebuilds the command line for `Lists::arguments`, with one `--flag=value` per value and without the question's name.
 fn given_arguments(matches: &ArgMatches) -> Vec<(String, OsString)> {
     let mut arguments = Vec::new();
     for flag in Options::augment_args(Command::new("compare")).get_arguments() {
@@ -304,8 +305,9 @@ fn parse_loss(text: &str) -> Result<f64, String> {
 impl From<CompareArgs> for Options {
     fn from(args: CompareArgs) -> Self {
         let levels = args.consistency.iter().map(|mode| (*mode).into()).collect();
-        // Treat the load's parameters as given, so that a baseline does not replace them. `keys` and `values` always
-        // count as given, because their defaults cannot be told from the caller's values.
+        // If a flag of the load was not given, `compare` takes its value from the `--baseline` report. So mark the
+        // caller's values as given. `keys` and `values` always count as given, because their defaults cannot be told
+        // from the caller's values.
         let load = [
             args.writes.and(Some("writes")),
             args.rate.and(Some("rate")),

@@ -1,12 +1,19 @@
 //! Turns the flags of `quorumor compare` into a plan: applies the defaults, and checks bounds and contradictions.
 //!
 //! An *axis* is a parameter with a list of values, and a *point* is one combination of values to measure. A *question*
-//! is a named, predefined comparison. A *store* is an external Redis-protocol system (`--against`), and a *program* is
-//! a user's own node for Maelstrom's broadcast protocol (`--program`).
+//! is a named, predefined comparison. In place of Quorumor, a comparison can measure a `Store`, which is another system
+//! that speaks the Redis protocol (`--against`), or a user's own node program for Maelstrom's broadcast protocol
+//! (`--program`).
 //!
-//! In `Axes`, `levels` holds `--consistency`, `methods` holds `--strategies` and `mixes` holds `--workload`. Such a
-//! list is empty if its flag was not given. The axes *vary gossip* if they compare something that only eventual mode
-//! has: topologies, rumors, classic rounds, or several intervals or fan-outs.
+//! The parsed flags are in three groups. `options.args` is the public `CompareArgs`, `options.lists` has the values
+//! that do not fit its fields, such as a list of rates, and `options.more` has the remaining flags.
+//!
+//! In `Axes`, `levels` is `--consistency`, `methods` is `--strategies` and `mixes` is `--workload`. Such a list is
+//! empty if its flag was not given. `Axes::varies_gossip` says whether the axes compare something that only eventual
+//! mode has: topologies, rumors, classic rounds, or several intervals or fan-outs.
+//!
+//! A point's `config` is its load, interval and fan-out. Its `configuration` is its mode, strategy, network profile and
+//! cluster size, and its `conditions` are the rest, such as failures.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +44,8 @@ use crate::system;
 /// The most points in a plan. This many take hours to run, and produce a report of tens of megabytes.
 const POINTS_MAX: usize = 2_000;
 
-/// The default rate with `--missed`, where the load only prepares the measurement.
+/// The default rate with `--missed`. That flag measures how fast an absent node catches up, so the load only creates
+/// the writes that the node misses.
 const CATCH_UP_RATE: f64 = 5_000.0;
 
 /// The defaults with `--program`. The rate is that of the exercise Gossip Glomers 3d: 100 operations per second, half
@@ -53,13 +61,14 @@ const APPEND_WRITES: usize = 100;
 const READ_AT_RATE: f64 = 25.0;
 const READ_AT_WRITES: usize = 100;
 
-/// Above this cluster size the defaults run less, because the cost of strong mode's handshakes grows with the cube of
-/// the size.
+/// Above this cluster size, a comparison by default leaves out strong mode, and uses one profile and fewer writes. The
+/// cost of strong mode's handshakes grows with the cube of the size.
 const FULL_DEFAULTS_NODES_MAX: usize = 256;
 const LARGE_CLUSTER_WRITES: usize = 100;
 
-/// The `voters` question stops nodes until the majority is lost, so it waits only briefly for convergence: for
-/// `VOTERS_DEADLINE` plus `FAILOVER_HOPS` link latencies, which is enough for several failovers.
+/// The `voters` question stops more and more nodes, until the majority is lost. Those last runs can never converge, and
+/// would wait for the whole deadline. So its default deadline is short: `VOTERS_DEADLINE` plus `FAILOVER_HOPS` times
+/// the longest link latency, which is enough for several failovers.
 const VOTERS_DEADLINE: Duration = Duration::from_secs(2);
 const FAILOVER_HOPS: u32 = 300;
 
@@ -73,12 +82,13 @@ pub(super) struct Plan {
     /// Empty with `--attach`, where the running cluster determines the points.
     pub(super) points: Vec<Point>,
     pub(super) stores: Vec<Store>,
-    /// Notes for the report on what the defaults omit or take from the baseline.
+    /// Notes for the report, on what the defaults have left out and on what was taken from the baseline.
     pub(super) notes: Vec<String>,
 }
 
 impl Plan {
-    /// Builds the plan for these flags. Load parameters that the user did not give may come from the `baseline`.
+    /// Builds the plan for these flags. `baseline` is an earlier report to compare with. Load parameters that the user
+    /// did not give may come from it.
     pub(super) fn of(options: &Options, baseline: Option<&Baseline>) -> Result<Self, String> {
         let (more, is_attached) = (&options.more, options.endpoint().is_some());
         let mut axes = requested_axes(options)?;
@@ -107,8 +117,8 @@ impl Plan {
                 .topology
                 .check(point.configuration.nodes, &point.configuration.profile)?;
         }
-        // Only a point whose strategy uses the fan-out takes its value from `--fanout`. If no point does, a list of
-        // fan-outs would compare nothing, so reject it.
+        // Several values of `--fanout` compare nothing if no strategy uses a fan-out, so reject that. Only a point
+        // whose strategy uses one takes it from the list. All others keep `config.fanout`.
         if axes.fanouts.len() > 1
             && !is_attached
             && points.iter().all(|it| it.config.fanout == config.fanout)
@@ -142,8 +152,8 @@ impl Plan {
         let is_load_flag = |flag: &str| {
             ["writes", "rate", "values", "runs", "seed", "deadline", "even"].contains(&flag)
         };
-        // With `--against` only the load's flags apply. `--writes` is left out with `--missed`, which conflicts with
-        // it.
+        // With `--against`, print only the flags that describe the load. Otherwise print all, but never both `--writes`
+        // and `--missed`, because they conflict.
         let mut command = self.axes.command_line(&self.config, |flag| {
             if self.stores.is_empty() {
                 flag != "writes" || self.axes.missed.is_empty()
@@ -169,6 +179,7 @@ fn requested_axes(options: &Options) -> Result<Axes, String> {
     let replicas = more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT));
     Ok(Axes {
         voters: more.voters.clone(),
+        // Without `--nodes`, each value of `--voters` also sets the cluster size, so that every node votes.
         do_all_vote: !more.voters.is_empty() && options.args.nodes.is_none(),
         programs: more.program.clone(),
         mixes: more.workload.clone(),
@@ -218,6 +229,7 @@ fn complete_load(
     config: &mut CompareConfig,
 ) -> Result<Option<String>, String> {
     if !options.is_given("writes") && axes.missed.is_empty() {
+        // Issue enough writes for the load to outlast the scheduled node failures and partitions.
         config.writes = writes_through_faults(config, axes).clamp(config.writes, WRITES_MAX);
     }
     let baseline_runs = baseline.map_or(&[][..], Baseline::runs);
@@ -246,11 +258,14 @@ fn drop_total_failures(points: &mut Vec<Point>) {
     points.retain(|point| !(point.configuration.nodes..largest).contains(&point.conditions.down));
 }
 
-/// Under the reduced defaults for large clusters (`has_large_defaults`), drops the points of strong mode that do not
-/// fit into memory. Returns a note if those defaults leave strong mode out at any size.
+/// Keeps strong mode out of clusters that are too large for it, unless the user has chosen the modes. Returns a note
+/// for the report if strong mode is left out at any size.
+///
+/// For a large cluster (`has_large_defaults`), `build_config` has normally removed strong mode already, and only the
+/// note remains to be written. With `--fail-if` it keeps strong mode, and this function drops the points that do not
+/// fit into memory.
 fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
-    // Without `--fail-if`, `build_config` has already left strong mode out, and only the note is missing. `--voters`
-    // and axes that vary gossip choose the mode themselves, so the reduced defaults do not limit it there.
+    // `--voters` selects strong mode, and axes that vary gossip select eventual mode. That counts as the user's choice.
     let is_large =
         has_large_defaults(args, axes) && axes.voters.is_empty() && !axes.varies_gossip();
     let count_before = points.len();
@@ -274,7 +289,8 @@ fn store_points(stores: &[Store], axes: &Axes, config: &CompareConfig) -> Vec<Po
     stores.iter().flat_map(|store| rates.iter().map(move |rate| point_for(store, rate))).collect()
 }
 
-/// Whether the reduced defaults apply: a size exceeds [`FULL_DEFAULTS_NODES_MAX`], and `--consistency` is not given.
+/// Whether the defaults for large clusters apply: a size exceeds [`FULL_DEFAULTS_NODES_MAX`], and `--consistency` is
+/// not given.
 fn has_large_defaults(args: &CompareArgs, axes: &Axes) -> bool {
     args.nodes.iter().flatten().any(|nodes| *nodes > FULL_DEFAULTS_NODES_MAX)
         && axes.levels.is_empty()
@@ -282,8 +298,8 @@ fn has_large_defaults(args: &CompareArgs, axes: &Axes) -> bool {
 
 /// Like `CompareArgs::config`, but with defaults that suit the axes.
 ///
-/// Large clusters get fewer modes, profiles and writes. A *focused* comparison, which varies more than modes and
-/// strategies, gets one profile, strategy and size by default, to limit the combinations.
+/// Large clusters get fewer modes, profiles and writes. A comparison that varies more than modes and strategies gets
+/// only one profile, strategy and size by default, to limit the combinations.
 fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsError> {
     let mut args = CompareArgs {
         consistency: vec![Consistency::Eventual, Consistency::Strong],
@@ -300,7 +316,8 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
     if !axes.varies_beyond_strategies() {
         return args.config();
     }
-    // Programs are measured by polling, which is too coarse for the latencies of a LAN.
+    // Programs are measured by polling, which is too coarse for the latencies of a LAN. They get the slower links of
+    // the Gossip Glomers exercises.
     let profile = if axes.programs.is_empty() { "lan" } else { "glomers" };
     args.profiles.get_or_insert_with(|| vec![profile.to_owned()]);
     // Some flags bring their own default load. The user's value wins, and then the first default that applies.
@@ -325,7 +342,7 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
         config.consistency = vec![Consistency::Strong];
     }
     let default_nodes = match axes.layout {
-        // With twice as many nodes as replicas, each node holds half of the keys.
+        // With twice as many nodes as replicas, each node stores half of the keys.
         Some(layout) => 6.max(2 * layout.replicas()),
         // Nine nodes make a square grid.
         None if !axes.topologies.is_empty() => 9,
@@ -350,9 +367,11 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
     Ok(config)
 }
 
-/// Fills in the default axes. With `--voters` and no `--down`, `--read-at`, `--workload` or profile with faults, the
-/// rows stop 0, 1, 2, … nodes until the majority is gone. Programs get a grid, as in Maelstrom, because flooding a mesh
-/// takes n² messages.
+/// Fills in two axes that the user has left empty:
+///
+/// - With `--voters`, the points stop 0, 1, 2, … nodes, until the majority is gone. This does not apply with `--down`,
+///   `--read-at`, `--workload` or a profile that has faults.
+/// - Programs are linked in a grid, as in Maelstrom, because flooding a mesh takes n² messages.
 fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
     let profiles = || config.links.iter().map(|links| &links.profile);
     if let Some(voters_max) = axes.voters.iter().max()

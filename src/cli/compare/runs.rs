@@ -78,8 +78,8 @@ pub(super) async fn measure(
                     continue;
                 }
                 progress.set_message(point.to_string());
-                // If an earlier release made the baseline, the same flags may have meant another experiment. Repeat
-                // that experiment, and note each adjustment once.
+                // The `baseline` is an earlier report to compare with. If an older release wrote it, the same flags may
+                // have meant another experiment then. So adjust the point to match, and note each adjustment once.
                 let mut aligned = point.clone();
                 for note in baseline.map(|it| it.align(&mut aligned, run_index)).unwrap_or_default()
                 {

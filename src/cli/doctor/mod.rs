@@ -181,9 +181,10 @@ fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding>
     }
     findings.extend(files::check_previous_directory(settings));
     findings.extend(check_ports(settings, running));
-    // Before a join the node listens on loopback, which needs no permission. Check the address that it will have with a
-    // secret, so that a denial shows before the user tries to join. The denial is a failure only if the node is to
-    // listen on the LAN already, and is not running with all of its links.
+    // Until a node has joined a cluster and has its secret, it listens on loopback, which needs no permission to use
+    // the LAN. Check the address that it will have afterwards, so that a denial shows before the user tries to join.
+    // The denial is a failure only if the node is set to listen on the LAN already, and is not running with all of its
+    // links.
     let needs_links =
         !listen.ip().is_loopback() && !running.is_some_and(RunningNode::has_all_links);
     findings.extend(network::check_lan_permission(settings.listen_with_secret(), needs_links));

@@ -46,8 +46,11 @@ impl RunningNode {
         Ok(Self { status: get("/status")?, invitation: get("/invitation").unwrap_or_default() })
     }
 
-    /// Fills the settings that are not `given` from the running node, and from what `--create` or `--join` has stored
-    /// in the data directory. The node takes precedence, unless the user has passed `--data` or `--durability none`.
+    /// Completes the settings that the user has `given`. There are two sources: the running node, and the files that
+    /// `--create` or `--join` has stored in the data directory.
+    ///
+    /// Normally the node's values take precedence, and the files are read from the node's own directory. If the user
+    /// has passed `--data` or `--durability none`, that choice stands, and any stored files take precedence.
     pub(super) fn resolve_settings(&self, mut given: Settings) -> Result<Settings, Exit> {
         if given.data.is_some() || given.data_directory().is_none() {
             return JoinFiles::JOINED
@@ -60,7 +63,8 @@ impl RunningNode {
         let path = paths.into_iter().find_map(Value::as_str).map(PathBuf::from);
         given.data = path.filter(|it| lock_holder(it).is_some());
         if given.data.is_none() && !self.invitation.is_null() {
-            // The node runs in memory, or this account cannot read its directory.
+            // The node runs in memory, or this account cannot read its directory. Continue without a data directory,
+            // rather than with the default one.
             (given.durability, given.salvage) = (Some(Durability::None), false);
         }
         JoinFiles::JOINED.fill_settings(self.fill_from_node(given))
@@ -70,7 +74,8 @@ impl RunningNode {
         self.status["security"] == "secret"
     }
 
-    /// Fills in the node's secret file, listen address and shared settings, unless `settings` name a secret already.
+    /// Fills unset `settings` from the node's `/invitation`: its secret file, its listen address, and the settings that
+    /// members share. Does nothing if `settings` name a secret file already.
     fn fill_from_node(&self, settings: Settings) -> Settings {
         let text =
             |name: &str| self.invitation[name].as_str().filter(|_| settings.secret_file.is_none());
@@ -82,7 +87,8 @@ impl RunningNode {
         settings.or(from_node)
     }
 
-    /// Checks that other machines can reach the node, if `settings` intend that.
+    /// Checks the node's listen address. If it is a loopback address, no other machine can reach the node. That is a
+    /// failure if `settings` name another address, and a warning if the node has a secret but no link.
     pub(super) fn check_reachable(&self, settings: &Settings) -> Option<Finding> {
         let listen: SocketAddr = self.status["listen"].as_str()?.parse().ok()?;
         let secret = if self.has_secret() { "with" } else { "without" };
@@ -170,7 +176,7 @@ impl RunningNode {
         })
     }
 
-    /// Reports why the node holds requests.
+    /// Reports each reason for which the node currently makes requests wait.
     pub(super) fn check_held_requests(&self) -> impl Iterator<Item = Finding> {
         let texts = self.status_array("holding").filter_map(|it| it["text"].as_str());
         texts.map(|text| Finding::warn("requests", text, "`quorumor status` shows the progress"))

@@ -23,7 +23,7 @@ use crate::text::counted;
 
 /// The most connections that a room's two browsers open.
 const CONNECTIONS_PER_ROOM: usize = 12;
-/// The most sockets of a room's peers. One guided step runs two clusters of three peers.
+/// The most sockets of a room's peers. One step of FaceTwit's guided lesson runs two clusters of three peers.
 const SOCKETS_PER_ROOM: usize = 6;
 
 /// The file descriptors that are reserved for the process itself. As many again are reserved for the connections of the

@@ -1,9 +1,14 @@
 //! Gives each *group* (a FaceTwit cluster of students' laptops) that this laptop joins its own data directory:
 //! `quorumor-data`, `quorumor-data-2`, …
 //!
-//! A directory records its group's members. If it were reused for another group, its node would in strong mode wait for
-//! the former members, and serve nothing. A new secret therefore gets the next directory, and a secret that was used
-//! before gets its old one. Nothing is moved or deleted.
+//! A data directory records the members of its group. Suppose that a student joins a second group with the directory of
+//! the first. In strong mode the node would wait for the first group's members, and serve nothing. So each group, which
+//! is recognized by its secret, gets its own directory: a new group the next free one, and a known group the one that
+//! it had before. Nothing is moved or deleted.
+//!
+//! `--create` and `--join` store the secret and a settings file in the directory (`JoinFiles::JOINED`). Comment lines
+//! in that file, called *marks*, say how the directory was set up. A directory `is_used` once it has data or knows
+//! other members.
 
 use std::path::{Path, PathBuf};
 
@@ -21,10 +26,12 @@ use crate::server::config::CLUSTER_DEFAULT;
 /// deleted.
 const DIRECTORIES_MAX: usize = 999;
 
-/// The first line of the settings that `--create` stores. It marks the directories that a later `--create` may resume.
+/// The mark that `--create` writes as the first line of the stored settings. A later `--create` resumes the last
+/// directory that has it.
 const CREATED_MARK: &str = "# The settings of the group that was created here.\n";
 
-/// Creates a group, or resumes the last one that was created here. Also returns whether to print an invitation code.
+/// Creates a group, or resumes the last one that was created in this folder. Returns the node's settings, and whether
+/// to print an invitation code, which is so while the group has no other member.
 pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
     let first_directory = stored::directory_for("--create", &settings)?;
     let is_taken = |it: &Path| is_used(it) || JoinFiles::JOINED.secret_file(it).exists();
@@ -40,8 +47,11 @@ pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
     Ok((JoinFiles::JOINED.fill_settings(settings)?, prints_join_code))
 }
 
-/// Joins with `code` unless that was done before, and chooses the data directory that belongs to the resulting secret.
-/// Without a code or `--secret-file`, resumes the last group that FaceTwit joined or created here, if there is one.
+/// Returns the node's settings, with the secret and the data directory of the group to run in. That group is:
+/// - with a `code`, the one that issued it. The code is redeemed, unless an earlier run has done so;
+/// - with `--secret-file`, the one with that secret;
+/// - with neither, the last one that FaceTwit joined or created in this folder. If there is none, the settings are
+///   returned unchanged.
 pub(super) async fn resolve_settings(
     mut settings: Settings,
     code: Option<Code>,
@@ -51,8 +61,8 @@ pub(super) async fn resolve_settings(
     };
     let uses_stored_secret = settings.secret_file.is_none() || code.is_some();
     if uses_stored_secret {
-        // Find the directory whose stored settings mention this code or, without a code, FaceTwit. A new code gets a
-        // new directory.
+        // Step 1: get the secret. A code that was redeemed before has left its own mark (`join::heading`) in some
+        // directory, and a new code gets the next free directory. Without a code, look for FaceTwit's mark.
         let mark = code.map_or(BY_FACETWIT.to_owned(), join::heading);
         let joined = last_matching(&first_directory, |directory| join::is_marked(directory, &mark));
         let Some(directory) = joined.or_else(|| code.map(|_| next_free(&first_directory, is_used)))
@@ -71,15 +81,18 @@ pub(super) async fn resolve_settings(
         return Ok(settings);
     };
     let cluster = settings.cluster.as_deref().unwrap_or(CLUSTER_DEFAULT);
-    // A directory's cluster record says which secret it belongs to. A directory of 0.2.0 has no record. It can only
-    // belong to a `--secret-file` group, because 0.2.0 had no `--join`.
+    // Step 2: choose the directory for that secret. It can differ from that of step 1, as when a new code leads to a
+    // group that this laptop has been in before.
+    //
+    // A directory's `ClusterRecord` says which secret it belongs to. Release 0.2.0 wrote no record, and had no
+    // `--join`. So a used directory without a record is taken only with `--secret-file`.
     let belongs_to_group = |directory: &Path| match ClusterRecord::read(directory) {
         Some(record) => record.membership.belongs_to(&secret, cluster),
         None => !uses_stored_secret && is_used(directory),
     };
     let is_recorded = |directory: &Path| ClusterRecord::read(directory).is_some();
-    // Prefer a directory that the group has used before. Next comes the one in which the secret was just found or
-    // stored, unless its record shows another group's data.
+    // Prefer a directory that the group has used before. Otherwise take the directory of step 1, unless it is used and
+    // its record names another group. Otherwise take the next free one.
     let secret_directory = settings
         .data
         .clone()
@@ -111,8 +124,8 @@ fn last_matching(first_directory: &Path, predicate: impl Fn(&Path) -> bool) -> O
         .last()
 }
 
-/// Returns the directory after the last taken one, so that a later group has a higher number. If the highest number is
-/// taken, returns that directory.
+/// Returns the directory after the last taken one, so that a later group has a higher number. If directory number
+/// `DIRECTORIES_MAX` is taken, there is no later one, and it returns that one.
 fn next_free(first_directory: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
     let Some(last_taken) = last_matching(first_directory, is_taken) else {
         return first_directory.to_owned();

@@ -135,9 +135,9 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
 async fn resolve_settings(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit> {
     let settings = settings_from_flags(args);
     let listen = [("--listen", settings.listen_with_secret())];
-    // Fail only if the port is taken, so the first call leaves the directory out. A directory in use is no error by
-    // itself, because another group gets the next directory. The second call builds the message, which does mention the
-    // directory.
+    // `in_use_message` reports a taken port, and a directory in use if it is given one. Only the port is a reason to
+    // fail, because a new group simply takes the next directory. So the first call checks the port alone. If it is
+    // taken, the second call builds the full message, which also mentions the directory.
     if (args.create || args.join.is_some() || args.secret_file.is_some())
         && occupied::in_use_message(None, &listen, None).is_some()
         && let Some(report) = occupied::in_use_message(settings.data_directory(), &listen, None)

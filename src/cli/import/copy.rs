@@ -1,17 +1,22 @@
 //! Copies one database from the source to the target, a `SCAN` page at a time. A key is written in one of four ways:
 //!
-//! - *Whole*: a string or a small collection is written atomically with its TTL.
-//! - *In pages*: a stream or a large collection takes many writes. Meanwhile it is *marked* as unfinished, so that a
-//!   later run can resume it; see `partial`.
-//! - *In one transaction*: for a backup's collections. The commands for all pages are first gathered in a
-//!   `Transaction`, and then sent together. Only a key that exceeds the transaction's limit is written in pages.
-//! - *As a draft*: in strong mode, such a large key of a backup is built under a temporary name and then renamed. The
-//!   rename is a single write, so a key above `WRITE_BYTES_MAX` is written in pages under its own name.
+//! - *Whole*: a string or a small collection is read at once, and written atomically with its TTL.
+//! - *In pages*: a stream or a large collection takes many writes, so an interruption can leave it incomplete. While
+//!   it is being written it is *marked*: a hash at the target lists it as unfinished, so that a later run can resume
+//!   it; see `partial`.
+//! - *In one transaction*: if the source is a backup, the commands for all pages of a collection are first gathered
+//!   in a `Transaction`, and then sent together. Only a key that exceeds the transaction's limit is written in pages.
+//! - *As a draft*: in strong mode, a backup's key that exceeds that limit is written in pages under a temporary name,
+//!   and then renamed, so that clients never see a part of it. The rename is a single write of the whole key, so a
+//!   key above `WRITE_BYTES_MAX` is written under its own name instead.
 //!
-//! With `--existing skip`, a key is written only if the target lacks it. If the target accepts conditional writes, `NX`
-//! or `WATCH` also protects a key that a client creates in the meantime. The copy does not begin with a `DEL`, because
-//! in eventual mode that would also delete clients' writes that have not yet reached the target node. Streams are the
-//! exception, since they need strong mode.
+//! Clients may use the target during the copy, and `--existing skip` must keep what they write. So a key is written
+//! only if the target lacks it. If the target accepts conditional writes, `NX` or `WATCH` also protects a key that a
+//! client creates between that check and the write.
+//!
+//! For the same reason, `--existing skip` does not begin a key with a `DEL`. In eventual mode a client may have written
+//! to the key at another node, and the `DEL` could supersede that write before the target node has even seen it. A
+//! stream does begin with a `DEL`: streams need strong mode, where no write is unseen.
 //!
 //! A problem with one key is recorded in the `Summary`, and the copy goes on. An `Err` that leaves `Copier` aborts the
 //! import.
@@ -36,10 +41,10 @@ const SCAN_KEYS: usize = 1000;
 /// Keys that are read whole are collected into one pipeline, until their values add up to this size.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The longest key that a cluster holds.
+/// The longest key that a cluster can store.
 const KEY_BYTES_MAX: usize = 64 << 10;
 
-/// What to do about hash fields with a TTL, which a cluster cannot hold.
+/// What to do about hash fields with a TTL. A cluster cannot store such a TTL.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FieldTtls {
     /// The source has no such fields.
@@ -89,7 +94,7 @@ enum Attempt {
 enum PagedOutcome {
     /// The key was copied completely. `expiring_fields` counts the hash fields that lost a TTL.
     Whole { ttl: Ttl, expiring_fields: u64 },
-    /// A client has written this key at the target, so it is kept.
+    /// A client has written this key at the target, so the copy leaves it alone.
     Kept,
     /// The key no longer exists at the source.
     Gone,
@@ -186,7 +191,8 @@ impl Copier<'_> {
         Ok(absent)
     }
 
-    /// Records the outcome of a key that the target now holds, and adds the key to the final verification.
+    /// Records the outcome of a key that now exists at the target. Also adds the key to `expected_keys`, against which
+    /// the target is verified at the end of the import.
     fn record_present(&mut self, name: &[u8], outcome: Outcome, ttl: Ttl) -> Result<(), Error> {
         self.summary.record(name, Ok(outcome));
         let expiry = if let Ttl::Until(deadline) = ttl { Some(deadline) } else { None };
@@ -236,8 +242,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Copies each key in the way that suits it, as the header describes. Keys that need no pages are written in
-    /// batches.
+    /// Copies each key in one of the four ways that the header describes. A key that needs pages is copied at once. The
+    /// others are collected up to `BATCH_BYTES`, and then copied together.
     fn copy_keys(&mut self, keys: &[Key]) -> Result<(), Error> {
         let (mut whole_keys, mut reads, mut transactions, mut bytes) =
             (Vec::new(), Vec::new(), Vec::new(), 0);
@@ -276,16 +282,18 @@ impl Copier<'_> {
         combine(writes, self.shard_first_slots).iter().try_for_each(|group| self.write_group(group))
     }
 
-    /// Writes a group of keys in one transaction. If that does not execute, retries each key alone. An outage of the
-    /// target aborts a restore, but in an import it fails only these keys.
+    /// Writes a group of keys in one transaction. If that does not execute, retries each key alone.
+    ///
+    /// If the target answers that it cannot serve at the moment, the restore of a backup is aborted. An import from a
+    /// server only records these keys as failed, and goes on.
     fn write_group(&mut self, group: &[Write<'_>]) -> Result<(), Error> {
         match (self.transact(group), group) {
             (Ok(Some(mut replies)), _) => {
                 for write in group {
                     let written = replies.check(write.commands.len());
-                    // A transaction continues after a failed command, and so leaves a partial key. Roll it back, or the
-                    // next run would skip it. `WRONGTYPE` means that a client has created the key with another type, so
-                    // it stays.
+                    // A Redis transaction continues after a failed command, and so leaves a part of the key. Remove
+                    // that part, or the next run would find that the key exists and skip it. The exception is
+                    // `WRONGTYPE`: a client has created the key with another type, and that key stays.
                     if written.as_ref().is_err_and(|error| !error.is_wrong_type()) {
                         self.roll_back(write.key)?;
                     }
@@ -343,7 +351,8 @@ impl Copier<'_> {
         writes: &mut Vec<Write<'k>>,
     ) -> Result<usize, Error> {
         let mut transaction = Transaction::new(&key.name, self.is_strong);
-        // Run the usual paged copy against `transaction`, which only records the commands.
+        // Run the usual paged copy with `transaction` as its target, which only records the commands. `write_ttl`
+        // yields `None` if the key is gone.
         let mut copier = Copier {
             source: &mut *self.source,
             target: &mut transaction,
@@ -464,7 +473,8 @@ impl Copier<'_> {
         Ok(Page { items, expiring_fields })
     }
 
-    /// Chooses how a paged copy detects a client's write to the key. That matters only if such a write must be kept.
+    /// Chooses the `Guard`: how a paged copy detects that a client has written to the key. It needs none with
+    /// `--existing replace`, which may overwrite such a write, nor for a draft, whose name no client uses.
     fn guard_for(&self, key: &Key) -> Guard {
         match self.existing {
             Existing::Skip if !key.is_draft() && self.accepts_conditional_writes => Guard::Watch,
@@ -473,8 +483,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Removes the partial key that a failed transaction has left. If a client has written to it since, keeps it and
-    /// marks it as unfinished.
+    /// Removes the partial key that a failed transaction has left. If a client has written to the key since, removing
+    /// it would lose that write. The key then stays, and is marked as unfinished.
     fn roll_back(&mut self, key: &Key) -> Result<(), Error> {
         let (name, guard) = (&key.name, self.guard_for(key));
         self.target.execute((guard == Guard::Watch).then(|| command("WATCH", name)).as_slice())?;
@@ -502,6 +512,7 @@ impl Copier<'_> {
         let (guard, is_marked) = (self.guard_for(key), attempt == Attempt::Resumed);
         let outcome = match self.begin_paged(key, guard, is_marked) {
             Ok(Some(target_length)) => self.finish_paged(key, guard, target_length)?,
+            // The marked key now has a client's data, so there is nothing left to resume.
             Ok(None) if is_marked => {
                 partial::unmark(self.target, &key.name).map(|()| Ok(PagedOutcome::Kept))?
             }
@@ -522,8 +533,11 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Watches the target's key and marks it as unfinished. Returns how many of the source's elements it already has,
-    /// or `None` if a client wrote the key and it must be kept. `is_marked` says whether an earlier run has marked it.
+    /// Prepares a paged copy: watches the target's key if `guard` asks for that, and marks it as unfinished.
+    /// `is_marked` says whether an earlier run has marked it.
+    ///
+    /// Returns how many of the source's elements the key already has. Returns `None`, and marks nothing, if a client
+    /// has written the key and the copy must leave it alone.
     fn begin_paged(
         &mut self,
         key: &Key,
@@ -543,9 +557,10 @@ impl Copier<'_> {
             }
             target_length = self.target.query(&kind.length_command(name))?;
             if !partial::is_subset(key, target_length, self.source, self.target)? {
-                // The key has elements that the source lacks. If it is at least as long as the source's key, it may be
-                // complete: another run may have finished it without seeing the mark, and so left the mark in place.
-                // Keep such a key, unless it is a stream. Otherwise the user must decide.
+                // The key has elements that the source lacks, so it cannot be resumed. But the mark may be out of date:
+                // another run may have finished the key without seeing the mark, and so without removing it. If the key
+                // is at least as long as the source's, assume that it is complete, and skip it. If it is shorter, or is
+                // a stream, fail it so that the user decides.
                 let may_be_whole = target_length >= key.length && kind != Kind::Stream;
                 return if may_be_whole { Ok(None) } else { Err(Error::Diverged) };
             }
@@ -553,8 +568,10 @@ impl Copier<'_> {
         partial::mark(self.target, name).map(|()| Some(target_length))
     }
 
-    /// Completes a key that `begin_paged` has marked, or deletes it on failure. The key stays marked only if it is
-    /// partial and another client has written to it. The inner error fails the key, and the outer error aborts the run.
+    /// Writes the rest of a key that `begin_paged` has marked, and removes the mark. If the copy fails, this removes
+    /// the partial key, unless a client has written to it meanwhile. Only then do the key and its mark stay.
+    ///
+    /// The inner error fails this key, and the outer error aborts the whole run.
     fn finish_paged(
         &mut self,
         key: &Key,
@@ -563,7 +580,7 @@ impl Copier<'_> {
     ) -> Result<Result<PagedOutcome, Error>, Error> {
         let name = key.target_name();
         let mut pages = PageWriter::new(&mut *self.target, key, guard, target_length);
-        // Write through `pages`, which stops with `Error::Changed` once a client has written to the key.
+        // Write through `page_writer`, which fails with `Error::Changed` once a client has written to the key.
         let mut copier = Copier {
             source: &mut *self.source,
             target: &mut pages,
@@ -578,7 +595,8 @@ impl Copier<'_> {
             _ => pages.roll_back(),
         };
         match rolled_back {
-            // A client created the key before our first page. It holds nothing of ours, so it counts as skipped.
+            // A client created the key before our first page. The key has none of our elements, so it counts as
+            // skipped.
             Err(Error::Changed)
                 if target_length == 0
                     && !pages.has_written()
@@ -612,8 +630,8 @@ impl Copier<'_> {
     /// draft.
     fn write_pages(&mut self, key: &Key, target_length: usize) -> Result<PagedOutcome, Error> {
         let expiring_fields = self.write_elements(key, target_length)?;
-        // Compare the lengths: if the key was evicted between two pages, the later pages have recreated only part of
-        // it.
+        // The target may have evicted the key between two pages. The later pages have then created it again, but
+        // without the earlier elements. Compare the lengths to detect that.
         let length = self.source.query(&key.kind.length_command(&key.name))?;
         let target_length = self.target.query(&key.kind.length_command(key.target_name()))?;
         if target_length < length {

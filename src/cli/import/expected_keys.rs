@@ -106,8 +106,8 @@ fn await_eviction(target: &mut Connection) -> Result<(), Error> {
     let info = target.info()?;
     let peers = info.field("connected_slaves").and_then(|count| count.parse().ok()).unwrap_or(0);
     let ranges = target.slot_ranges();
-    // Wait for as many other replicas as the smallest shard has. A range lists its first and last slot, and then all
-    // replicas, one of which has the writes already.
+    // Wait for as many other replicas as the smallest shard has. Each range of `CLUSTER SLOTS` is its first and last
+    // slot, followed by its replicas. Subtract those two numbers, and the replica that has the writes already.
     let other_replicas_of =
         |range: &Vec<redis::Value>| range.len().saturating_sub(2).saturating_sub(1);
     let other_replicas = ranges.iter().map(other_replicas_of).fold(peers, usize::min);

@@ -1,8 +1,12 @@
-//! Tracks the keys that an import writes in pages, which an interruption can leave partial.
+//! Tracks the large keys that an import writes a page of elements at a time, and that an interruption can leave
+//! incomplete.
 //!
-//! Such a key is *marked* while it is being written: the hash `UNFINISHED` at the target lists it. Clients can write to
-//! a marked key at any time, and `--existing skip` must keep those writes. A later run therefore resumes a key only if
-//! it is a subset of the source's key (`is_subset`), and `PageWriter` stops writing to a key once another client does.
+//! The import copies keys from a *source* server to a *target* server. While it writes a large key, the key is
+//! *marked*: the hash `UNFINISHED` at the target lists it, so that a later run can complete it.
+//!
+//! Clients can write to a marked key at any time, and with `--existing skip` the import must keep their writes. A later
+//! run therefore resumes a key only if all its elements are also in the source's key (`is_subset`). And `PageWriter`
+//! stops writing to a key as soon as another client has written to it.
 
 use redis::{Arg, Cmd, Value, cmd};
 
@@ -27,7 +31,7 @@ pub(super) fn unmark(target: &mut dyn CommandExecutor, name: &[u8]) -> Result<()
 }
 
 /// Deletes the *drafts* that an interrupted run has left in the selected database. A draft is a key that is built under
-/// a temporary name, which begins with `UNFINISHED`.
+/// a temporary name, which begins with `UNFINISHED`. Drafts are marked like other incomplete keys.
 pub(super) fn discard_drafts(target: &mut dyn CommandExecutor) -> Result<(), Error> {
     // Up to 0.6.0, `UNFINISHED` was a string with one name. Convert such a string into the hash.
     if let Ok(Some(name)) = target.query::<Option<Vec<u8>>>(&command("GET", UNFINISHED)) {
@@ -98,16 +102,17 @@ pub(super) fn is_subset(
 /// How the import detects that another client has written to a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Guard {
-    /// No detection is needed, because the key is being replaced or has a temporary name.
+    /// No detection is needed, because the import is to replace the key anyway, or builds it under a temporary name.
     None,
     /// By the key's length only, because the target refuses `WATCH`.
     Length,
-    /// By `WATCH`. A write between an `EXEC` and the next `WATCH` is detected by the key's length.
+    /// By `WATCH`. `EXEC` ends a watch, so a client's write could slip in before the next `WATCH`. Such a write is
+    /// detected by the key's length.
     Watch,
 }
 
-/// Wraps the target, and runs the commands for one key in guarded transactions. Once another client has written to the
-/// key, it runs no more and fails with [`Error::Changed`].
+/// Wraps the target, and runs the commands for one key in transactions, each checked as `Guard` says. Once another
+/// client has written to the key, it runs no more and fails with [`Error::Changed`].
 pub(super) struct PageWriter<'a> {
     target: &'a mut dyn CommandExecutor,
     key: &'a Key,
@@ -134,8 +139,11 @@ impl<'a> PageWriter<'a> {
         self.has_written
     }
 
-    /// Deletes the key. Under [`Guard::Watch`] it removes only the elements that the target holds, a page at a time,
-    /// because in eventual mode `DEL` would also remove what clients have written across a network partition.
+    /// Deletes the incomplete key.
+    ///
+    /// Under [`Guard::Watch`], clients' writes must survive. In eventual mode a client may have added an element at
+    /// another node, which the target has not received yet, and a `DEL` could remove that too. So this removes only the
+    /// elements that the target has, a page at a time.
     pub(super) fn roll_back(&mut self) -> Result<(), Error> {
         let (name, kind, page) = (self.key.target_name(), self.key.kind, self.key.page_elements());
         let delete = |pages: &mut dyn CommandExecutor| pages.execute(&[command("DEL", name)]);
@@ -161,12 +169,14 @@ impl<'a> PageWriter<'a> {
     }
 
     /// Runs `commands` in one transaction, and returns their replies. The same pipeline then watches the key again and
-    /// reads its length, which must be the length that the commands have produced.
+    /// reads its length. If that differs from the length that the commands have produced, another client has written to
+    /// the key.
     fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
         let mut target_length = self.target_length.clone()?;
         let read_length = self.key.kind.length_command(self.key.target_name());
-        // A read after a write doubles a transaction's cost, so only streams are recounted. For other types, the length
-        // is derived from the writes' replies.
+        // Find out which length the commands produce. Reading it inside the transaction, after the writes, would double
+        // the transaction's cost. So that is done only for a stream. For other types, `length_after` derives it from
+        // the writes' replies.
         let recount = (self.key.kind == Kind::Stream).then(|| read_length.clone());
         let queued = [commands, recount.as_slice()].concat();
         let mut pipeline = [&[cmd("MULTI")], &queued[..], &[cmd("EXEC")]].concat();

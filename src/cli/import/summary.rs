@@ -47,12 +47,12 @@ pub(super) struct Summary {
     skipped: u64,
     vanished: u64,
     failed: u64,
-    /// The failed keys that the target had and lost.
+    /// How many of the failed keys were at the target, and were missing there in the final verification.
     evicted: u64,
-    /// In a dry run, the copied keys that the target has now.
+    /// In a dry run, how many of the `copied` keys already exist at the target.
     #[serde(skip_serializing_if = "Option::is_none")]
     would_replace: Option<u64>,
-    /// The pending entries of streams that could not be copied, because their messages were deleted.
+    /// How many pending entries of consumer groups could not be copied, because their stream messages were deleted.
     pending_dropped: u64,
     /// The hash fields that were copied without their TTL.
     field_ttls_dropped: u64,

@@ -1,4 +1,4 @@
-//! Transactions that write whole keys.
+//! Transactions that write whole keys to the *target*, the Quorumor cluster that an import writes to.
 //!
 //! A [`Transaction`] collects the commands for one key. In strong mode each `EXEC` waits for the log, so [`combine`]
 //! lets small keys share one.

@@ -162,8 +162,9 @@ impl Target {
         let bound = status["resp"]["address"].as_str().and_then(|it| it.parse::<SocketAddr>().ok());
         let bound =
             bound.ok_or_else(|| fail("the node names no Redis address: pass it with --resp"))?;
-        // Choose the host. On this machine, use the listener's own IP address. Keep a host name as it is, because the
-        // TLS certificate may be issued for it.
+        // Choose the host for the Redis connection. If --http is a loopback address, the node is on this machine, so
+        // use the address that its listener is bound to, unless that is a wildcard. Otherwise use the host of --http. A
+        // host name is not resolved, because the TLS certificate may be issued for it.
         let host = match http.address.host().parse::<IpAddr>() {
             Ok(ip) if ip.is_loopback() && !bound.ip().is_unspecified() => bound.ip().to_string(),
             Ok(_) if bound.ip().is_loopback() => {
@@ -185,8 +186,8 @@ impl Connection {
         self.receive()
     }
 
-    /// Sends commands, and returns whether all were sent. The error is left to the next read, because a node that
-    /// closes the connection on a request sends its reason first.
+    /// Sends commands, and returns whether all were sent. A failure is reported by the next read instead. A node that
+    /// rejects a request by closing the connection first sends its reason, which says more than the write error.
     pub(super) fn send(&mut self, commands: &[Cmd]) -> bool {
         self.transport.send(commands).is_ok()
     }

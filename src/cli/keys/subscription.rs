@@ -32,9 +32,9 @@ pub(super) struct Subscription {
 }
 
 enum Protocol {
-    /// The current protocol. Holds the command that requests the next piece.
+    /// The current protocol, with the command that requests the next piece.
     Pieces(Cmd),
-    /// The protocol of 0.5.0. Holds the expected number of the next update.
+    /// The protocol of 0.5.0, with the number that the next update should have, once one has arrived.
     Updates(Option<u64>),
 }
 
@@ -51,6 +51,8 @@ impl Subscription {
         let mut fallback = query
             .is_supported_by_0_5()
             .then(|| command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()));
+        // A 0.5 node gets the fallback command at once. The watch fails if that node's channel cannot serve the query,
+        // or if the node is older still.
         let protocol = match (minor_version, fallback.take_if(|_| minor_version == Some(5))) {
             (_, Some(subscribe)) => {
                 connection.query::<()>(&subscribe)?;

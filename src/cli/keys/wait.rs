@@ -1,8 +1,9 @@
 //! `quorumor set --wait`: polls the replicas with `QUORUMOR.TRACE` until each has the write or is known to be down, or
 //! until the time limit.
 //!
-//! `QUORUMOR.TRACE` lists the replicas of the connection's last write, each with a state: it `holds` the write, `lacks`
-//! it, or is `silent`. A silent replica that is also not up is *away*.
+//! `QUORUMOR.TRACE` makes the node ask each replica about the connection's last write. It lists them with a state: the
+//! replica `holds` the write, `lacks` it, or is `silent`, which means that it did not answer in time. A silent replica
+//! counts as *away* if `QUORUMOR.MEMBERS` does not show it as up either.
 //!
 //! Each reported time runs from sending the write to its arrival at a replica. The node reports how long ago the write
 //! arrived, so no common clock is needed.
@@ -98,7 +99,8 @@ fn poll_replicas(
         let timeout_ms =
             limit.saturating_sub(sent.elapsed()).min(SLOW_LINK_TIME).as_millis() as u64;
         let peers = traced.len().saturating_sub(1);
-        // A 0.5.0 node reports no arrival times. If its only unconfirmed peers are up but slow, fall back to `WAIT`.
+        // A node of release 0.5.0, which reports no arrival times, lists a peer on a slow link as silent in every poll.
+        // If only such peers are left, ask with `WAIT` instead, which gives them more time.
         let lacks_arrival_times = traced.iter().all(|it| it.field("arrived-us-ago").is_empty());
         let only_slow_peers_remain = traced.iter().any(is_silent)
             && !traced.iter().any(|it| is_away(it) || it.field("state") == "lacks");
@@ -128,7 +130,8 @@ fn poll_replicas(
     }
 }
 
-/// Returns when the write arrived at `member` and when that was confirmed, given the start and end of the poll.
+/// Returns when the write arrived at `member`, and when the member confirmed that, given the start and end of the poll.
+/// All four times count from the sending of the write.
 fn arrival_and_confirmation(
     member: &Member,
     requested_at: Duration,
@@ -137,9 +140,9 @@ fn arrival_and_confirmation(
     let time = |name| member.field(name).parse().ok().map(Duration::from_micros);
     let confirmed = requested_at + time("answered-after-us").unwrap_or_default();
     let arrived = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
-    // Replicas report arrival times from wire level 25 on. For a replica that has not recorded the arrival, the
-    // reported time is that of a later query. The write cannot have arrived after its confirmation, so cap the time
-    // there.
+    // Below wire level 25 a replica reports no arrival time, so use the time of its confirmation. A replica that has no
+    // record of the arrival reports the time at which it was asked for it, which is after its confirmation. The write
+    // cannot have arrived that late, so cap the time.
     let arrived = arrived.unwrap_or(confirmed).min(confirmed);
     (arrived, confirmed)
 }

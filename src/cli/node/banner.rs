@@ -62,8 +62,9 @@ pub(super) fn text(
     context: &StartContext,
     previous: Option<PreviousDirectory>,
 ) -> String {
-    // Suggest the previous data directory only if this start may be a mistake. A node with explicit peers is meant to
-    // be a separate one.
+    // Suggest the previous data directory only if this start may be a mistake: this directory is new, the previous one
+    // has a secret that these settings lack (`is_preferred`), or the user gave no `--data`. A node with `--peer` or a
+    // further `--instance` is meant to be a separate one.
     let previous = previous.filter(|previous| {
         (context.is_new || previous.is_preferred || settings.data.is_none())
             && settings.peer.is_empty()
@@ -210,6 +211,7 @@ fn next_peer_advice(node: &Node, settings: &Settings) -> String {
             Some(first) => format!(" --data {}", printable(&quoted(&first.to_string_lossy()))),
         };
         let instance = siblings::lowest_free_instance(settings).unwrap_or_default();
+        // Without a data directory, the new node is told this node's address.
         let peer = if settings.data_directory().is_some() {
             String::new()
         } else {

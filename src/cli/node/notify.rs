@@ -14,8 +14,8 @@ use crate::system;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long the node waits for a missing quorum before it reports its start anyway. Running peers redial it within that
-/// time.
+/// How long the node waits for a missing quorum before it reports its start anyway. Peers that are running redial it
+/// within that time, so a quorum that is still missing needs another node to start.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often the node logs why the service manager is still waiting.

@@ -18,8 +18,8 @@ const PORT_ATTEMPTS_MAX: u16 = 100;
 /// Returns an error message if the `data` directory or any of the (flag, address) pairs is in use. The message ends
 /// with this process's command line, changed so that it can run beside the other program.
 ///
-/// For a directory in use, that command has `suggested_instance` and its addresses if one is given, and otherwise a new
-/// directory.
+/// `suggested_instance` is a free `--instance` number, with the addresses that it would use. If the directory is in
+/// use, the suggested command has that `--instance`, or a new `--data` directory if there is none.
 pub(in crate::cli) fn in_use_message(
     data: Option<&Path>,
     addresses: &[(&str, SocketAddr)],

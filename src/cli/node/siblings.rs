@@ -55,7 +55,8 @@ impl InstanceRecord {
         let stored = JoinFiles::JOINED.secret_file(directory);
         let name = self.secret_file.as_deref().and_then(Path::file_name);
         let in_folder = self.secret_in_folder.as_ref().map(|it| directory.with_file_name(it));
-        // The file is either in the folder of the instances, or it is the one that is stored in `directory`.
+        // The file is either in the folder of the instances, or it is the copy that `--create` or `--join` has stored
+        // in `directory`.
         let candidates = [in_folder, Some(stored).filter(|it| it.file_name() == name)];
         let found = candidates.into_iter().flatten().find(|it| it.exists());
         Self { secret_file: found.or(self.secret_file), ..self }
@@ -67,6 +68,7 @@ struct Sibling {
     instance: Instance,
     record: InstanceRecord,
     is_running: bool,
+    /// Whether it has data or knows members.
     is_used: bool,
     is_related: bool,
 }
@@ -171,6 +173,7 @@ pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
     if settings.data_directory().is_some_and(lacks_secret)
         && let Some(shared) = settings_to_inherit(settings).filter(|it| it.secret_file.is_some())
     {
+        // Store the secret and the shared settings in this node's directory, as `--create` does.
         stored::create(&settings.clone().or(shared), stored::NO_HEADING)?;
     }
     Ok(())

@@ -532,7 +532,8 @@ impl Settings {
             .then(|| self.data.as_deref().unwrap_or(Path::new(DATA_DIRECTORY)))
     }
 
-    /// Returns the settings that all members must share, as (name, value), if they are set. The layout is not included.
+    /// Returns the settings that must be the same at all members, as (name, value), if they are set. `--shards` and
+    /// `--replicas`, the layout, are not included.
     pub(super) fn shared(&self) -> Vec<(&'static str, String)> {
         let all = [
             ("cluster", self.cluster.clone()),
