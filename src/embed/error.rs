@@ -60,6 +60,7 @@ impl Error {
     /// Converts the failure of a task at a node in this process.
     pub(super) fn of_failure(failure: impl Into<Failure>) -> Self {
         match failure.into() {
+            // Its text has the code `ERR`, which `of_text` would take for an invalid argument.
             failure @ Failure::Exhausted => Self::Unavailable(failure.to_string()),
             failure => Self::of_text(failure.to_string()),
         }

@@ -148,7 +148,8 @@ pub(crate) async fn redeem(
     Ok(Admission { inviter, secret: secret.parse().map_err(|_| JoinError::Unreadable)?, settings })
 }
 
-/// The first line of the settings that were obtained with `code`.
+/// Returns the comment line that begins the settings file. It names `code`, so that a restart with the same code
+/// recognizes it as already redeemed.
 pub(crate) fn heading(code: Code) -> String {
     format!("# The settings of the cluster that was joined with {code}.\n")
 }
@@ -166,7 +167,8 @@ pub(crate) fn toml_line(name: &str, value: String) -> String {
     format!("{name} = {}\n", serde_json::Value::String(value))
 }
 
-/// Whether the directory's drive can hide a file from other accounts.
+/// Whether the file system of `data` can keep other accounts from reading a secret file. It tries that with a test
+/// file.
 pub(crate) fn hides_secret(data: &Path) -> io::Result<bool> {
     let test_file = data.join("joined.probe.new");
     let exposed = system::create_secret(&test_file).and_then(|file| system::exposed_mode(&file));

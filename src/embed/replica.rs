@@ -37,7 +37,8 @@ pub(super) struct MemberHandle {
     /// Set once the node has caught up after its start. From then on, `is_behind_since_start` takes no lock.
     has_caught_up: AtomicBool,
     /// Whether the node had no keys when this handle was created. If such a node expects peers, reads wait for its
-    /// first link even if it has keys by now, because those can only be its own writes.
+    /// first link. They do so even if it has keys by now, because those can only be its own writes, and it still has
+    /// none of the cluster's data.
     began_empty: bool,
     /// The writes made through this handle, for `Db::wait_replicated`.
     pub(super) writes: Mutex<Writes>,
@@ -91,8 +92,9 @@ impl MemberHandle {
         let result = match &self.location {
             Location::Remote(cluster, peer) => match cluster.execute_at(*peer, operation).await {
                 Ok(outcome) => Ok((outcome.answer, outcome.written)),
-                // `Invalid` can mean that the reply was too large, in which case the operation did run. That matters
-                // for the writes that need strong mode, such as a pop, because they can return a large value.
+                // `Invalid` can mean that the reply was too large to send, in which case the operation did run. Writes
+                // that need strong mode, such as a pop, can return a large value. For those, the caller must not
+                // conclude that nothing was written.
                 Err(PeerError::Invalid(why)) if operation.needs_order().is_some() => {
                     Err(Error::OutcomeUnknown(why))
                 }
@@ -173,22 +175,23 @@ impl MemberHandle {
     pub(super) fn is_loaded(&self) -> bool {
         match self.node.router().state().admit(Need::Value) {
             ServiceState::Wait(Wait::UnknownMode | Wait::CatchUp) => false,
-            // A small lag can hide keys only if the home replica answers reads from its own copy, as in eventual mode
-            // without shards.
+            // If the node answers reads from its own copy, as in eventual mode without shards, even a small lag can
+            // hide keys. In all other cases the home replica's lag does not affect the answer.
             _ => !self.node.home().is_local() || !self.is_behind_since_start(),
         }
     }
 
-    /// Whether the node still lacks data after its start. Unlike [`Wait::CatchUp`] this counts even a small lag,
-    /// because a program reads within microseconds of starting its node.
+    /// Whether the node still lacks data after its start. [`Wait::CatchUp`] applies only to a node that is far behind,
+    /// whereas this counts even a small lag. An embedding program may read within microseconds of starting its node,
+    /// and expects to find the cluster's keys.
     fn is_behind_since_start(&self) -> bool {
         if self.has_caught_up.load(Ordering::Relaxed) {
             return false;
         }
         let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
         let guard = self.node.enter();
-        // While the node is still looking for the peers that it expects, it counts as behind unless it has data to
-        // serve.
+        // A node that has met no peer yet (`Alone`), or is still connecting to some (`Linking`), cannot tell what it
+        // lacks. If it expects peers, it counts as behind unless it has data to serve. See also `began_empty`.
         match guard.shard().unready(now) {
             Some(Unready::Behind) => true,
             Some(Unready::Alone) if self.began_empty => expects_peers,

@@ -26,8 +26,8 @@ pub enum Change {
     Deleted(Vec<u8>),
     /// The key's TTL ran out.
     Expired(Vec<u8>),
-    /// Changes may have been missed: 1,024 were waiting, a replica resynced, or the watch has just reached a
-    /// shard's replica. Read the keys again. The stream continues.
+    /// Changes may have been missed: the queue of 1,024 unread changes was full, a replica resynced, or the watch has
+    /// only just connected to a shard's replica. Read the keys again. The stream continues.
     Lagged,
 }
 
@@ -35,7 +35,7 @@ pub enum Change {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
-    /// Forget all keys: the present ones follow.
+    /// Forget all keys. A `Set` follows for each key that exists.
     Reset,
     /// The key has this value. It may be the same as before.
     Set(Entry),
@@ -49,7 +49,7 @@ pub enum Event {
 
 /// A [`Stream`] of changed keys. Returned by [`Db::watch`](super::Db::watch).
 ///
-/// It covers writes from every member, in the order in which one replica of each shard applies them. A replica that
+/// It reports writes from every member, in the order in which one replica of each shard applies them. A replica that
 /// catches up may see only the last of several writes to a key. The stream ends when the node closes.
 #[derive(Debug)]
 pub struct Watch(Items<Change>);
@@ -83,7 +83,8 @@ impl Mirror {
         let events = watch::start(member.node.admin(), Query::new(prefix, Detail::Mirror));
         // Keep only a weak reference to the handle, because a strong one would keep the node running.
         let member = Arc::downgrade(member);
-        // To delay all events until the node has loaded its data, put an empty batch first that arrives only then.
+        // No event may be reported before the node has loaded its data. So the stream begins with an empty list of
+        // events, which arrives only then.
         let loaded = async move {
             while member.upgrade().is_some_and(|it| !it.is_loaded()) {
                 task::sleep(POLL_INTERVAL).await;
@@ -118,7 +119,7 @@ impl Stream for Mirror {
 
 impl Change {
     fn of(event: inner::Event) -> Option<Self> {
-        // `remains` is set if the key still exists, because the delete lost to a concurrent write.
+        // For a delete, `remains` is set if the key still exists because a concurrent write has won.
         let inner::Event::Change { change, remains } = event else {
             return matches!(event, inner::Event::Lost).then_some(Self::Lagged);
         };

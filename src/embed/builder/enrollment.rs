@@ -1,8 +1,8 @@
 //! Obtains a node's secret and its cluster's settings: from a secret file, from the data directory, from an inviter, or
 //! by creating a new cluster.
 //!
-//! A node that creates or joins a cluster stores both in its data directory, as the two files of `JoinFiles::JOINED`.
-//! Later starts resume from those files.
+//! A node that creates or joins a cluster stores both in its data directory, as a secret file and a settings file
+//! (`JoinFiles::JOINED`). Later starts resume from those files.
 
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
