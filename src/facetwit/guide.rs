@@ -45,7 +45,8 @@ struct Prompt {
     reply: Sender<Reply>,
 }
 
-/// The index of the chosen answer, and the permit that lets the step change the cluster again.
+/// A viewer's reply to a prompt: the index of the chosen answer, and the permit to change the cluster. There is only
+/// one such permit, and a step does not have it while it waits at a prompt.
 pub(super) type Reply = (Option<usize>, Permit);
 
 /// One line of a report.

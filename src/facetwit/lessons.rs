@@ -32,8 +32,8 @@ pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
     ));
     let (shards, replicas) = (3, 1);
     let partitioned = start_cluster(Layout::new(shards, replicas).ok()).await?;
-    // The replicated cluster is FaceTwit's own if that is local. On a LAN the page cannot stop another laptop, so the
-    // step starts a local cluster instead.
+    // The step has to stop a peer of the replicated cluster. It uses FaceTwit's own cluster if that runs in this
+    // process. On a LAN it cannot stop another laptop's peer, so it starts a second local cluster instead.
     let replicated = if script.cluster().is_local() {
         script.prepare(Mode::Eventual).await.map(|()| script.cluster().clone())
     } else {
@@ -197,7 +197,7 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
                 .then(|| (inspection.winner.as_ref().map(|it| it.stamp), sort_and_join(tickets)))
         };
         let draws: Vec<_> = peers.iter().map(draw_at).collect::<Option<_>>()?;
-        // Equal stamps rule out that a backup still holds an earlier draw.
+        // A replica that lags may still store the result of an earlier draw. So wait until all have the same stamp.
         let (first_stamp, _) = draws[0];
         let is_one_draw = draws.iter().all(|(stamp, _)| *stamp == first_stamp);
         is_one_draw.then(|| draws.into_iter().map(|(_, left)| left).collect::<Vec<_>>())

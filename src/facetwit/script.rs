@@ -158,7 +158,8 @@ impl Script {
     /// Switches the mode, and waits until every replica in this process serves in it.
     pub(super) async fn switch(&self, mode: Mode) -> Result<(), Error> {
         control::switch(self.cluster(), mode, Vec::new()).await?;
-        // In a local strong cluster every node is a voter, so also wait until it follows the log.
+        // If the whole cluster runs in this process (`is_local`), every node is a voter. In strong mode, also wait
+        // until each follows the log.
         let is_ready = |status: StrongStatus| {
             status.mode == mode.to_string()
                 && !status.switching
@@ -174,7 +175,8 @@ impl Script {
         self.cluster().peers().into_iter().filter(|peer| peer.presence == Presence::Up).collect()
     }
 
-    /// Picks three reachable replicas for a step. The last one runs in this process, so it can be read behind a cut.
+    /// Picks three reachable replicas for a step. The last one runs in this process, so the step can still read from it
+    /// after cutting its links.
     pub(super) fn pick_three_peers(&self) -> Result<[Peer; 3], Error> {
         let mut peers = self.reachable_peers();
         peers.sort_by_key(|peer| control::local_node(self.cluster(), peer.id).is_some());

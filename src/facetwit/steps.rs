@@ -5,7 +5,7 @@
 //! which takes the index of the choice that came true.
 //!
 //! A *local* cluster runs all its peers in this process. On a LAN each peer is a laptop, and this process can neither
-//! stop the others nor read them across a cut.
+//! stop the others nor read from them across a *cut*, a network partition.
 
 use std::time::{Duration, Instant};
 
@@ -256,8 +256,8 @@ async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
     let strong = script.comment(&c, "Written in strong mode").await?;
     script.require_read(&a, &strong).await?;
 
-    // Avoid cutting off the primary, which a later step covers. On a LAN there is no choice: only this laptop can be
-    // read behind a cut.
+    // Avoid cutting off the primary, whose loss a later step shows. On a LAN there is no choice: `c` must be this
+    // laptop, because this process cannot read from any other behind a cut.
     let is_primary = script.status(&c)?.primary == Some(c.id.to_string());
     let c = if is_primary && cluster.is_local() { b } else { c };
     script

@@ -1,5 +1,7 @@
 //! FaceTwit's data model, and every access to the store.
 //!
+//! A profile has a name, one *post* (a picture with a short text, the *note*), and at most one comment.
+//!
 //! | Key | Value |
 //! |---|---|
 //! | `facetwit:post:NAME` | One line of JSON with the note, then the picture's bytes |
@@ -116,7 +118,7 @@ pub(crate) async fn read_comment(
     Ok(value.and_then(|value| serde_json::from_slice(&value).ok()))
 }
 
-/// The peers that store the profile's comment.
+/// Returns the members that have a replica of the shard with the profile's comment.
 pub(crate) async fn holders(cluster: &Cluster, profile: &str) -> Result<Vec<NodeId>, Error> {
     let inspections = cluster.inspect(&key("comment", profile)?, None).await;
     Ok(inspections.into_iter().map(|(peer, _)| peer).collect())
