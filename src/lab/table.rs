@@ -1,8 +1,8 @@
 //! Formats the lab's wide result tables as text.
 //!
-//! `fitted` formats a full table. On a terminal it has horizontal rules. If it is too wide, it is transposed and split
-//! into parts, each with as many of the rows as fit. Any other output gets plain columns without colours, so that
-//! `grep` and `awk` work on it.
+//! `fitted` formats a full table. On a terminal it has horizontal rules. If it is too wide for the terminal, it is
+//! transposed, so that each row becomes a column, and split into several tables with as many of those columns as fit.
+//! Any other output gets plain columns without colours, so that `grep` and `awk` work on it.
 //!
 //! `compact` formats a small table without rules, for summaries.
 

@@ -1,7 +1,7 @@
 //! The CSV report of `compare`: one line per run.
 //!
-//! Scripts select columns by position, so each new report format appends its columns. A line has the `BASE_COLUMNS` of
-//! the oldest formats, and then those of `appended_cells`.
+//! Scripts select columns by position, so each new version of the report format adds its columns at the end. A line has
+//! the `BASE_COLUMNS` of the oldest versions, and then those of `appended_cells`.
 
 use std::io;
 
@@ -38,7 +38,7 @@ pub(in crate::lab) fn write(
 }
 
 /// Returns the name and value of each column after the base columns, in the order in which the formats added them. A
-/// run that compares layouts has availability columns for up to `nodes_max` failures.
+/// run that compares layouts has availability columns for up to `nodes_max` failed nodes.
 fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(String, String)> {
     let mut cells = vec![("format_version".to_owned(), version.to_string())];
     cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));
@@ -47,8 +47,8 @@ fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(Strin
     // This JSON key is absent unless it is true, but every line must have the same columns.
     let fields = fields.filter(|(name, _)| *name != "writer_port_unlimited");
     cells.extend(fields.map(|(name, value)| (name.clone(), json_cell(value))));
-    // Move the columns of formats 4 and 5 to the end. All others have the key `None`, which sorts first, and keep their
-    // order because the sort is stable.
+    // Move the columns of formats 4 and 5 to the end. For all other columns the sort key is `None`, which sorts first,
+    // and they keep their order because the sort is stable.
     cells.sort_by_key(|(name, _)| {
         FORMAT_4_AND_5_COLUMNS.iter().position(|of_format| of_format.contains(&name.as_str()))
     });

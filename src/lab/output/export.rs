@@ -32,8 +32,8 @@ impl Export {
     /// The names of the CSV files.
     pub(crate) const TABLES: [&str; 2] = [WRITES_FILE, ROWS_FILE];
 
-    /// Creates the export directory. Refuses one that has files other than the operating system's clutter, because they
-    /// could be overwritten or mistaken for results.
+    /// Creates the export directory. Refuses one that already has files, because they could be overwritten or mistaken
+    /// for results. Files that the operating system adds, such as `.DS_Store`, do not count.
     pub(crate) fn create(directory: &Path) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         if crate::system::only_clutter(directory)?.is_none() {

@@ -1,11 +1,14 @@
 //! The final report of `quorumor compare`: a text table, JSON and CSV. Building it also checks the `--fail-if`
-//! conditions (*thresholds*), and compares with an earlier report (`--baseline`).
+//! conditions (`Threshold`s), and compares the results with an earlier report (`--baseline`).
 //!
 //! A *configuration* is one combination of mode, gossip strategy, network profile, cluster size and other parameters.
-//! Its repeated runs form one *row*. A condition that is true is *crossed*, and fails the comparison.
+//! Its repeated runs form one *row*.
 //!
-//! A *contrast* row has gossip rounds without eager push, and was added by a named experiment only for reference. It is
-//! exempt from fixed bounds, and a baseline may lack it.
+//! A `--fail-if` condition has either a fixed bound, such as `p50>99ms`, or one relative to the baseline, such as
+//! `p50>3x`. A condition that is true is *crossed*, and fails the comparison.
+//!
+//! A named experiment may add rows without eager push, only to show how rounds alone compare. The user has not asked
+//! for these *contrast* rows, so fixed bounds do not apply to them, and the baseline need not have them.
 //!
 //! The table shows medians over runs and, with several runs, the range of p50 and p99. The sample size, the seed and
 //! the command that repeats the comparison are printed below it. JSON has every run and the summaries. CSV has one line
@@ -145,19 +148,20 @@ pub struct Report {
     /// The name of the experiment that was asked for, such as `failover`.
     question: Option<String>,
     config: CompareConfig,
-    /// Parallel to `rows`: the current and earlier summaries of each row that the baseline has. `None` without a
-    /// baseline.
+    /// For each of the `rows`, its summary together with the baseline's, or `None` if the baseline lacks the row. The
+    /// whole field is `None` without a baseline.
     baseline: Option<Vec<Option<Match>>>,
-    /// Parallel to `rows`: the same matches as in `baseline`, but as whole rows.
+    /// Like `baseline`, with the whole rows instead of their summaries.
     pairs: Vec<Option<Pair>>,
     /// The `--fail-if` conditions that could not be evaluated, because samples or a value to compare were missing.
     inconclusive: Vec<String>,
     /// Whether every row has a match in the baseline, with enough samples on both sides. A contrast row need not have a
     /// match. It is true without a baseline.
     is_comparable: bool,
-    /// Parallel to `runs`: the fields that later report formats added to a run.
+    /// For each of the `runs`, the fields that report formats after version 1 have added. `RunResult` has those of
+    /// version 1.
     details: Vec<Detail>,
-    /// Parallel to `configurations`.
+    /// For each of the `configurations`, its runs and all figures derived from them.
     pub(in crate::lab) rows: Vec<Row>,
     pub(in crate::lab) notes: Vec<String>,
 }
@@ -361,11 +365,16 @@ impl Report {
         crate::lab::output::csv::write(&self.runs, &self.details, self.format_version(), to)
     }
 
-    /// Returns the lowest format version, from 2 on, that can represent these runs.
+    /// Returns the lowest format version, from 2 on, that can represent these runs. `docs/formats.md` lists the
+    /// versions.
     ///
-    /// A reader of an earlier version would misread them. It would ignore a new condition, and take runs that differ
-    /// only in it for repetitions. It would take times by dot for times by stamp. And it would take a corrected profile
-    /// or workload for the earlier one of the same name.
+    /// The version keeps an older release from misreading the report, which could happen in three ways:
+    /// - It would ignore a parameter (`Conditions`) that it does not know, and take runs that differ only in that
+    ///   parameter for repetitions.
+    /// - It would assume that a write has reached a node once the node has its stamp or a higher one. Newer runs wait
+    ///   for the write's dot instead (`ReachedBy`), so their times are not comparable.
+    /// - It would take a network profile or workload for the one of the same name that it knows, although the
+    ///   definition has changed since (`port_mbit`, `zipf_ranks`).
     fn format_version(&self) -> u32 {
         let version_needed = |detail: &Detail| match &detail.conditions {
             // Each arm names what its version introduced.
@@ -394,12 +403,13 @@ impl Report {
         ResultsTable::new(&self.rows, has_several_runs, has_theory).text(columns)
     }
 
-    /// Returns the report's answer in prose, with the tables that illustrate it.
+    /// Returns the conclusion in prose, with the tables (`views`) that support it.
     fn findings(&self) -> Findings<'_> {
         Findings::of(&self.rows, self.question.as_deref())
     }
 
-    /// Writes the table of each question whose columns the general tables do not have.
+    /// Writes the tables that belong to particular questions (named experiments), except those whose columns the
+    /// general tables show already.
     fn write_question_tables(&self, text: &mut String, columns: Option<usize>) {
         for view in self.findings().views.iter().filter(|it| !it.is_general()) {
             let metrics = view.metrics();
@@ -535,7 +545,8 @@ impl Report {
             config.deadline.as_secs_f64(),
             method::batching_note(&self.rows),
         );
-        // `config` describes the rows only if they have no further parameters, and all runs were made.
+        // The text above comes from `config`. It is accurate only if no row has parameters beyond those in `config`,
+        // and every row has all its runs. Otherwise describe the method from the rows.
         let config_describes_rows = self
             .rows
             .iter()
@@ -557,16 +568,17 @@ impl Report {
     }
 }
 
-/// The wide table, with one line per row. Each `_names` method has a `_cells` method that yields the same columns. The
-/// flags say which optional columns appear.
+/// The wide table, with one line per row. `base_names` and `detail_names` return column titles, and `base_cells` and
+/// `detail_cells` must return the same columns in the same order. The flags say which optional columns appear.
 struct ResultsTable<'a> {
     rows: &'a [Row],
-    /// The numeric parameters that have columns of their own.
+    /// The numeric parameters that the comparison varies. Each has a column of its own.
     swept: &'a [Swept],
     has_several_runs: bool,
     has_theory: bool,
     has_modes: bool,
-    /// Whether the runs have the fields that came after report format 1.
+    /// Whether the runs have the fields that came after report format 1. `inversions` is one of them, and stands for
+    /// all.
     has_details: bool,
     has_topologies: bool,
     has_faults: bool,
@@ -602,7 +614,8 @@ impl<'a> ResultsTable<'a> {
         for row in self.rows {
             let mut cells = self.base_cells(row);
             if self.has_details {
-                // A row without theory lacks the last base cells, so pad it to keep the details aligned.
+                // A row without a theoretical prediction lacks the last base cells. Pad it, so that its detail cells
+                // are in the right columns.
                 cells.resize(base_columns, "-".to_owned());
                 cells.extend(self.detail_cells(row));
             }
@@ -662,6 +675,7 @@ impl<'a> ResultsTable<'a> {
         if self.has_details {
             names.extend(["ack to all p50", "p99", "stale %", "clock", "older won", "saturated"]);
         }
+        // `shape` is the row's layout of shards and replicas, if layouts are compared.
         names.extend(self.rows.iter().find_map(Row::shape).map(|_| "layout"));
         names.extend(self.has_topologies.then_some("topology"));
         names.extend(self.swept.iter().map(|axis| axis.titles().table_column));
@@ -723,8 +737,8 @@ pub(in crate::lab) fn definitions<'a>(
 }
 
 /// Evaluates each threshold on the rows that it applies to. Returns the conditions that were crossed, and those that
-/// could not be evaluated. A contrast row is checked only by a condition that refers to the baseline, and only if the
-/// baseline has that row.
+/// could not be evaluated. A contrast row is checked only against a bound that is relative to the baseline, and only if
+/// the baseline has that row.
 fn check_thresholds(
     thresholds: &[Threshold],
     rows: &[Row],
@@ -745,6 +759,7 @@ fn check_thresholds(
             match threshold.check(now, matched.map(|matched| &matched.before)) {
                 Finding::Crossed if has_enough_samples => crossed
                     .push(Crossed { condition: threshold.to_string(), configuration: row.name() }),
+                // `Kept` means that the condition is false, so the row passes.
                 Finding::Kept if has_enough_samples => {}
                 _ => inconclusive.push(format!("{threshold}: {}", row.name())),
             }

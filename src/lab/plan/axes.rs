@@ -208,9 +208,9 @@ impl Axes {
         expand(&mut points, &absences, always, |point, (joiner, missed)| {
             // The joiner is absent during the whole load, so the load is as long as the number of missed writes.
             (point.conditions.joiner, point.config.writes) = (Some(joiner), missed);
-            // A new node joins after the cluster has formed, and so does not vote. In unpartitioned strong mode, a
-            // returning node first joins that way too. Both kinds then catch up as non-voters from the same voters, and
-            // can be compared.
+            // A new node joins after the cluster has formed, and so does not vote. In unpartitioned strong mode, the
+            // node that will leave and return also makes its first join that late. Both kinds then catch up as
+            // non-voters from the same voters, so their times can be compared.
             point.has_late_joiner =
                 joiner == Joiner::New || point.is_strong() && self.layout.is_none();
         });

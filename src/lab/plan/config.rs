@@ -9,8 +9,8 @@
 //! or more times, each *run* with its own seed. All configurations of a comparison share those seeds, so that run 2 of
 //! one faces the same load as run 2 of another.
 //!
-//! Invariant: a [`CompareConfig`], any further flags in `Axes` and the program's version determine a comparison's
-//! experiments and their load. [`CompareConfig::command_line`] turns the former back into a command.
+//! Invariant: a comparison's experiments and their load depend only on its [`CompareConfig`], on any further flags in
+//! `Axes`, and on the program's version. [`CompareConfig::command_line`] turns a `CompareConfig` back into a command.
 
 use std::fmt;
 use std::str::FromStr;
@@ -202,8 +202,9 @@ impl CompareConfig {
 
     /// Returns the flag that reproduces the cluster sizes: `--nodes` if all profiles have the same sizes.
     ///
-    /// Otherwise each profile has its own size or the default sizes, and will have them again without `--nodes`. Only
-    /// `--quick` must then be repeated, because it changes the defaults.
+    /// If the sizes differ, the user cannot have given `--nodes`. Each profile then has its own size or the default
+    /// sizes, and will have them again without the flag. Only `--quick` must be repeated, because it changes the
+    /// defaults.
     fn nodes_flag(&self) -> String {
         let profile_size = |links: &Links| links.profile.nodes().map(|nodes| vec![nodes]);
         let with_default_sizes =

@@ -22,7 +22,8 @@ const ZIPF_EXPONENT: f64 = 0.99;
 /// How many ranks YCSB draws from, whatever the number of keys.
 pub(super) const YCSB_RANKS: f64 = 1e10;
 
-/// `Zipf` hashes at least this many of the most popular ranks one by one, and spreads the others evenly.
+/// `Zipf` assigns at least this many of the most popular ranks to keys one by one. The weight of the other ranks is
+/// divided evenly among all keys.
 const HASHED_RANKS_MIN: usize = 10_000;
 
 /// A value of `--workload`.

@@ -36,11 +36,11 @@ pub(crate) struct Point {
     pub(crate) configuration: Configuration,
     /// The kind of clock that stamps writes.
     pub(crate) clock: Clock,
-    /// The numbers of shards and replicas. Present only if layouts are compared.
+    /// The numbers of shards and replicas. Present only if the experiment compares layouts.
     pub(crate) shape: Option<Shape>,
     pub(crate) conditions: Conditions,
-    /// Whether each write has its own key, as with `--missed` and `--program`. With shared keys, a write that was
-    /// overwritten would not have to spread, and a joiner would fetch fewer writes than it had missed.
+    /// Whether each write has its own key, as with `--missed` and `--program`. If writes shared keys, an overwritten
+    /// one would not have to spread, and a node that catches up would fetch fewer writes than it had missed.
     pub(in crate::lab) has_distinct_keys: bool,
     /// Whether an extra node was added to serve as a non-voter.
     pub(in crate::lab) has_non_voter: bool,
@@ -50,7 +50,8 @@ pub(crate) struct Point {
     /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
     /// the start. In an attached run, the user causes the failure.
     pub(in crate::lab) failing_node_has_clients: bool,
-    /// The number of popularity ranks that a YCSB workload hashes onto its keys; see `mix`.
+    /// A YCSB workload picks a key by drawing a popularity rank from a Zipf distribution, and hashing it onto a key.
+    /// This is the number of ranks; see `mix`.
     pub(in crate::lab) zipf_ranks: Option<f64>,
 }
 
@@ -114,8 +115,8 @@ impl Conditions {
         self.has_readers() || self.read_at.is_some()
     }
 
-    /// Whether the fan-out has any effect: it sets the partners of a classic round, and the recipients of an eager push
-    /// in a full mesh without rumors.
+    /// Whether the fan-out has any effect. It sets the number of partners in `classic` rounds, and the number of
+    /// recipients of an eager push in a full mesh without rumors.
     pub(in crate::lab) fn has_fanout(&self, is_eager: bool) -> bool {
         self.classic || (is_eager && self.rumor.is_none() && self.topology == Topology::Mesh)
     }

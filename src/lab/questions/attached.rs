@@ -1,5 +1,6 @@
-//! The remarks that follow a report's answer if it was measured on a running cluster (`compare --attach`): which nodes
-//! dropped out, the longest pause, and which mode was not measured. A `Row` is the repeated runs of one configuration.
+//! A `compare` report states its result in prose, as its *answer*. If it was measured on a running cluster
+//! (`--attach`), these remarks follow: which nodes dropped out, the longest pause, and which mode was not measured. A
+//! `Row` is the repeated runs of one configuration.
 
 use std::collections::BTreeSet;
 

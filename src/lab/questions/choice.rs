@@ -4,11 +4,13 @@
 //! else the first that fits the measured rows. A `Row` is the repeated runs of one configuration. A question's `Study`
 //! generates its answer, and its `Topic` defines its table and chart.
 //!
-//! An answer *compares* the values of some parameters, and *fixes* each other varied parameter at one value. For
-//! example, `compare modes --nodes 4,8` compares the modes "with 8 nodes".
+//! The rows may differ in several parameters, such as the mode and the cluster size. An answer *compares* the values of
+//! some of them. It *fixes* each of the others at one value, and uses only the rows with that value. For example,
+//! `compare modes --nodes 4,8` compares the modes "with 8 nodes".
 //!
-//! By default `compare` measures two values of some parameters, such as 3 and 5 nodes. The *headline value* is the one
-//! of these that answers report on. A parameter that varies in any other way is *user-varied*.
+//! By default `compare` measures two values of some parameters, such as 3 and 5 nodes. One of the two, here 5 nodes, is
+//! the *headline value*, at which answers fix that parameter. A parameter whose rows have any other set of values, such
+//! as 4 and 8 nodes, is *user-varied*.
 
 use super::view::{Topic, View};
 use super::{
@@ -35,8 +37,8 @@ const GENERAL: [&Question; 4] =
 
 const NO_RANKING_ANSWER: &str = "too much varies, so nothing is ranked.";
 
-/// If the user varied two parameters, each gets a sentence of at most this many words. A longer one is omitted, and the
-/// table has the figures.
+/// If no question fits and there are two user-varied parameters, the answer has one sentence on each. A sentence with
+/// more words than this is omitted, since the table has the figures.
 const WORDS_MAX: usize = 30;
 
 /// A report's answer, with its tables and charts.
@@ -55,7 +57,8 @@ impl<'a> Findings<'a> {
         let mut user_varied = Parameter::varied_in(&all);
         user_varied.retain(|parameter| parameter.headline_value(&all).is_none());
         let studies = SPECIFIC.into_iter().chain(GENERAL).filter_map(Question::study);
-        // A study fits if it compares all that the user varied, and its answer would use every row.
+        // A question's study fits the rows if it compares every user-varied parameter, and its answer would use every
+        // row.
         let mut fitting = studies.filter(|study| {
             user_varied.iter().all(|parameter| study.compares(*parameter, &all))
                 && all.iter().all(|row| {
@@ -65,7 +68,7 @@ impl<'a> Findings<'a> {
         let try_answer = |study: &Study| Some((study.topic, study.answer_text(&all)?));
         let named = name.and_then(Question::named);
         let is_attached = all.iter().any(|it| it.runs[0].is_attached());
-        // Three questions have another study for a running cluster (`--attach`).
+        // Three questions have a separate study for measurements of a running cluster (`--attach`).
         let study = match name.filter(|_| is_attached) {
             Some("gossip") => Some(&gossip::ATTACHED),
             Some("pictures") => Some(&pictures::ATTACHED),
@@ -91,8 +94,8 @@ impl<'a> Findings<'a> {
 }
 
 impl Study {
-    /// Whether this study's answer compares the values of `parameter`. For modes and strategies, it can compare only
-    /// the two default values.
+    /// Whether this study's answer compares the values of `parameter`. It can compare modes or gossip strategies only
+    /// if the rows have exactly the two that `compare` measures by default.
     fn compares(&self, parameter: Parameter, rows: &[&Row]) -> bool {
         let needs_default_pair = matches!(parameter, Parameter::Mode | Parameter::Strategy);
         self.compared.contains(&parameter)
@@ -112,7 +115,8 @@ impl Study {
             return None;
         }
         let mut sentences = vec![paragraph(&scope, (self.answer)(&rows)?)];
-        // The main answer fixes a user-varied parameter at its last value, so add a sentence for its first value.
+        // The main answer has fixed each user-varied parameter that it does not compare at its last value. Add one
+        // sentence for the first value: with `--nodes 4,8`, a sentence that begins "with 4 nodes".
         for parameter in Parameter::varied_in(&selected) {
             if is_compared(parameter) || parameter.headline_value(&selected).is_some() {
                 continue;
@@ -130,8 +134,8 @@ impl Study {
     }
 }
 
-/// Returns the answer for rows that fit no question: the ratio of the worst to the best row for each user-varied
-/// parameter, if there are at most two. Without any, it compares the modes.
+/// Returns the answer for rows that fit no question. For each user-varied parameter, it gives the ratio of the worst
+/// row to the best. If no parameter is user-varied, it compares the modes. If more than two are, it ranks nothing.
 fn ratio_text(user_varied: &[Parameter], all: &[&Row]) -> String {
     let ratio = |parameter: Parameter, sentences_max| {
         let (scope, rows) = fix_other_parameters(all.to_vec(), |it| it == parameter);
@@ -155,15 +159,17 @@ fn is_quorumor_without_guarantee(row: &Row) -> bool {
     row.totals.conditions.guarantee.is_none() && row.totals.conditions.external_system().is_none()
 }
 
-/// Keeps the rows with one value of each varied parameter that is not compared: its headline value, or else its last.
-/// Returns a phrase that names those values, such as "on wan with 8 nodes", and the remaining rows.
+/// Fixes each varied parameter that is not compared at its headline value, or else at its last value, and drops the
+/// rows with other values. Returns a phrase that names the fixed values, such as "on wan with 8 nodes", and the
+/// remaining rows.
 fn fix_other_parameters(
     mut rows: Vec<&Row>,
     is_compared: impl Fn(Parameter) -> bool,
 ) -> (String, Vec<&Row>) {
     let (mut parts, mut others) = (Vec::new(), Vec::new());
     for parameter in Parameter::varied_in(&rows).into_iter().filter(|it| !is_compared(*it)) {
-        // When failures are compared, pick strong mode, where they matter most because it needs a majority.
+        // The headline mode is eventual. But an answer that compares numbers of failed nodes uses strong mode, where
+        // failures matter more because it needs a majority.
         let prefers_strong = parameter == Parameter::Mode && is_compared(NODES_DOWN);
         let headline =
             parameter.headline_value(&rows).map(|it| if prefers_strong { "strong" } else { it });

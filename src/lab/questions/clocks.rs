@@ -24,7 +24,7 @@ pub(super) const QUESTION: Question = Question {
     }),
 };
 
-/// The smallest difference in lost overwrites that is not attributed to chance.
+/// The smallest difference between the clocks' numbers of lost overwrites that is not attributed to chance.
 const DIFFERENCE_MIN: u64 = 5;
 
 /// The report's table and chart. It applies only if the rows have different clocks.
@@ -38,7 +38,7 @@ const TOPIC: Topic = Topic {
 };
 
 /// Returns the sentences of the report's answer, or `None` unless both clocks were measured. A clock `beats` the other
-/// if all of its runs had a lower share.
+/// if the older write won less often in each of its runs than in any of the other's.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let row_for = |clock| rows.iter().copied().find(|it| it.totals.clock == clock);
     let (lamport, hybrid) = (row_for(Clock::Lamport)?, row_for(Clock::Hybrid)?);

@@ -31,7 +31,7 @@ fn describe_failures(rows: &[&Row]) -> Option<String> {
     let text =
         listed(parts.map(|(count, noun, predicate)| counted(count, noun) + " " + predicate), "and");
     let incomplete = Vec::from_iter(rows.iter().copied().filter(|it| !it.totals.complete));
-    // If both default modes were measured and only one of them failed, name it.
+    // `headline_value` is set if the rows have both eventual and strong mode. If only one of them failed, name it.
     let scope = match &Parameter::Mode.values(&incomplete)[..] {
         [mode] if Parameter::Mode.headline_value(rows).is_some() => format!(" in {mode} mode"),
         _ => String::new(),

@@ -1,15 +1,16 @@
 //! The *questions* that `compare` answers: named experiments such as `compare failover`. Each has a file with its
-//! default flags, rows, columns, chart and generated answer. `compare lecture` runs all of them.
+//! default flags, rows, columns and chart, and with the code that generates its *answer*, a few sentences that sum up
+//! the results. `compare lecture` runs all of them.
 //!
-//! A report has one `Row` per configuration, which holds its repeated runs. A `Parameter` is something in which rows
+//! A report has one `Row` per configuration, which contains its repeated runs. A `Parameter` is something in which rows
 //! can differ, such as the cluster size with `--nodes 3,5`.
 //!
 //! An answer has at most three sentences of 30 words, and one more for each further parameter that the user varied. It
 //! reports the measured rows even where they contradict the textbook result.
 //!
-//! `choice` selects the question for a report, and `throughput` does so for `--peak`. Rows that fit no question get the
-//! tables and charts of `topics`. If the user varied at most two parameters, `sweep` gives a ratio for each as their
-//! answer.
+//! The module `choice` selects the question that fits a report's rows, and `throughput` does so for `--peak`. Rows that
+//! fit no question get the tables and charts of the module `topics`. If the user varied at most two parameters, the
+//! module `sweep` writes an answer for such rows, with one ratio for each parameter.
 
 mod attached;
 pub(super) mod choice;
@@ -99,7 +100,8 @@ enum Experiment {
 struct Study {
     /// The report's table and chart.
     topic: Topic,
-    /// The parameters whose values the answer compares. The answer gets rows with one value of every other parameter.
+    /// The parameters whose values the answer compares. The rows that are passed to `answer` agree in every other
+    /// parameter.
     compared: &'static [Parameter],
     /// Generates the answer's sentences from at least one row, or returns `None` if the rows cannot answer the
     /// question. Sentences begin in lower case, so that a phrase with the fixed parameter values can precede them.
@@ -119,14 +121,15 @@ impl Question {
         }
     }
 
-    /// Whether the default strategies include rounds without eager push only for reference. Such *contrast* rows are
-    /// exempt from the fixed bounds of `--fail-if`, and a baseline may lack them.
+    /// Whether the question's default `--strategies` include a *contrast*: plain rounds without eager push, which are
+    /// measured only for comparison. The rows of a contrast are exempt from the fixed bounds of `--fail-if`, and a
+    /// baseline may lack them.
     pub(crate) fn adds_contrast(&self, is_attached: bool) -> bool {
         self.name == failover::QUESTION.name && !is_attached
     }
 
-    /// Returns the command that runs this question, on the profile from `link test --save ours.toml` if the network
-    /// matters to it.
+    /// Returns a command that runs this question without `--attach`. It simulates the network that `link test --save
+    /// ours.toml` has measured, unless the question is about peak throughput.
     pub(crate) fn replay(&self) -> String {
         let links = if self.is_peak() { "" } else { " --simulate --profiles ours.toml" };
         let replay_flags =

@@ -10,7 +10,7 @@ use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::row::Row;
 
 /// Runs at a fixed request rate, and compares modes and read locations. It can also measure a running cluster
-/// (`--attach`) without the user's help.
+/// (`--attach`), and needs no action from the user then, such as making a node fail.
 pub(super) const QUESTION: Question = Question {
     name: "reads",
     default_flags: "--read-at=primary,backup,non-voter,local --consistency=strong --profiles=wifi",
@@ -73,7 +73,8 @@ fn answer(all: &[&Row]) -> Option<Vec<String>> {
         .iter()
         .any(|row| row.summary.samples > 0 && STALE_READ_SHARE.value(row).is_some())
     {
-        // This needs acknowledged writes and a measured share. Otherwise no read could have been found stale.
+        // Claim this only for rows with acknowledged writes (`samples`) and a measured fraction of stale reads. In
+        // other rows, no read could have been found stale.
         sentences.push("no read was stale.".to_owned());
     }
     Some(sentences)

@@ -1,8 +1,8 @@
 //! `compare recovery`: the catch-up time of a node that returns with its data, compared with a new node that must fetch
 //! everything.
 //!
-//! A `Joiner` is the kind of node that catches up. It was absent during the whole load, so a row's `writes` are the
-//! writes that it missed.
+//! A `Joiner` says which of the two a row measures. That node was absent during the whole load, so the row's `writes`
+//! are the writes that it missed.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Experiment, Question, Study};

@@ -1,7 +1,7 @@
 //! `compare scale-up`: how adding threads to a node changes its peak throughput.
 //!
-//! The node shares the machine's cores with its clients, which limits the *measured* rate. The *projected* rate is
-//! extrapolated from CPU time to a core per thread.
+//! The node shares the machine's cores with its clients, which limits the *measured* rate. The *projected* rate
+//! estimates from the CPU time what the node would serve if each thread had a core of its own.
 
 use super::throughput::{PeakStudy, speedup_phrase};
 use super::{Attach, Experiment, Question};

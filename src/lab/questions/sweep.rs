@@ -66,6 +66,7 @@ fn choose_metric(parameter: Parameter, rows: &[&Row]) -> (Metric, &'static str) 
     let conditions = || rows.iter().map(|it| &it.totals.conditions);
     match parameter {
         Parameter::Workload => (MESSAGES_PER_OPERATION, "the number of messages per operation"),
+        // A `joiner` is a node that is absent during the load, and then catches up.
         _ if conditions().all(|it| it.joiner.is_some()) => (CATCH_UP_TIME, "the time to catch up"),
         _ if conditions().all(|it| it.counts_reads()) => (READ_LATENCY, "a reader's wait"),
         _ if conditions().any(|it| it.faults.is_some()) => {
@@ -74,6 +75,7 @@ fn choose_metric(parameter: Parameter, rows: &[&Row]) -> (Metric, &'static str) 
         _ if conditions().all(|it| it.rumor.is_some()) => {
             (RUMOR_MISSED_SHARE, "the share of nodes missed")
         }
+        // `classic` rounds are synchronous: all nodes start them together.
         _ if conditions().all(|it| it.classic) => (ROUNDS, "the number of rounds"),
         Parameter::Mode if conditions().any(|it| it.guarantee.is_some()) => {
             (STALE_READ_SHARE, "the share of stale reads")

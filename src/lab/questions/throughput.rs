@@ -1,7 +1,8 @@
 //! Chooses the question that a `compare --peak` report answers (`scale-up`, `scale-out` or a generic one), and
 //! describes the ratio of two throughputs.
 //!
-//! A `Row` is the repeated runs of one `Setup`: a mode, workload, layout, cluster size and number of threads.
+//! A `Row` is the repeated runs of one `Setup`: a mode, workload, layout, cluster size and number of threads. The user
+//! may name a question. Otherwise the report answers the first question that fits its rows.
 
 use super::{Experiment, LECTURE, Question, paragraph};
 use crate::lab::format::{grouped, times};
@@ -10,20 +11,21 @@ use crate::lab::results::statistics::{Spread, ratio};
 use crate::lab::summary::peak::{Report, Row};
 use crate::text::{counted, printable};
 
-/// How a question about peak throughput is reported.
+/// The parts of a question about peak throughput that its report needs: a title, a chart axis, and how to answer it.
 pub(in crate::lab) struct PeakStudy {
     pub(in crate::lab) title: &'static str,
     /// The label of the chart's x axis, and a row's value on it.
     pub(in crate::lab) axis: (&'static str, fn(&Setup) -> usize),
-    /// Describes a row's parameters that the answer does not compare, as a phrase that can begin a sentence. Only rows
-    /// with the same scope are compared.
+    /// Describes the parameters that must be equal for rows to be compared, as a phrase that can begin a sentence. For
+    /// example, `scale-up` compares numbers of threads, and its scope is the cluster size, mode and layout: "on 3 nodes
+    /// (…)".
     pub(super) scope: fn(&Setup) -> String,
     /// Builds the answer's sentences from at least one row and the machine's core count. Returns `None` if the rows
     /// cannot answer the question.
     pub(super) answer: fn(&[&Row], usize) -> Option<Vec<String>>,
 }
 
-/// The study for rows that fit no named question.
+/// The study for rows that fit no question.
 const FALLBACK: PeakStudy = PeakStudy {
     title: "How many requests does the cluster serve?",
     axis: ("Nodes", |it| it.nodes),
@@ -31,8 +33,9 @@ const FALLBACK: PeakStudy = PeakStudy {
     answer: compare_extremes,
 };
 
-/// Returns the study of the question that fits the report, and its answer. If the comparison failed or some replicas
-/// did not converge, the answer says only that.
+/// Returns the study that fits the report, and its answer. It tries the question that the user named, then all
+/// questions (`LECTURE`), and then `FALLBACK`. If the comparison failed or some replicas did not converge, the answer
+/// says only that.
 pub(in crate::lab) fn choose_and_answer(
     report: &Report,
     rows: &[Row],
@@ -40,7 +43,8 @@ pub(in crate::lab) fn choose_and_answer(
     let try_answer = |study: &'static PeakStudy, is_named: bool| {
         let scope = (study.scope)(&rows.first()?.setup);
         let in_scope = Vec::from_iter(rows.iter().filter(|it| (study.scope)(&it.setup) == scope));
-        // A question that the user named is answered for the first scope. Any other must cover all rows.
+        // The rows may have several scopes. A question that the user named is then answered for the first row's scope,
+        // and the answer says which that is. Any other question fits only if all rows have the same scope.
         let omits_rows = in_scope.len() < rows.len();
         if omits_rows && !is_named {
             return None;
@@ -68,12 +72,12 @@ pub(in crate::lab) fn choose_and_answer(
     (study, format!("None, because {problem}."))
 }
 
-/// A single run has no range, so it is taken as ±10 %. If either side has only one run, the rates must therefore differ
-/// by this factor.
+/// A single run has no range of results, so its range is taken as ±10 %. If either side of a comparison has only one
+/// run, the rates must therefore differ by this factor to count as different.
 const SINGLE_RUN_MARGIN: f64 = 1.1 / 0.9;
 
-/// Says how the throughput `own` compares with `base`, as in "2.0 times as fast". A difference counts only if the
-/// ranges of the runs do not overlap.
+/// Says how the throughput `own` compares with `base`, as in "2.0 times as fast". Each `Spread` summarizes `n` runs. A
+/// difference counts only if their ranges, from the slowest run to the fastest, do not overlap.
 pub(super) fn speedup_phrase(own: Spread, base: Spread) -> Option<String> {
     let margin = if own.n.min(base.n) > 1 { 1.0 } else { SINGLE_RUN_MARGIN };
     let overlap = own.min? <= margin * base.max? && base.min? <= margin * own.max?;

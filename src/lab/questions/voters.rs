@@ -88,10 +88,12 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     Some(all.into_iter().flatten().collect())
 }
 
-/// Whether every run still acknowledged some writes, and replicated all of those. This is weaker than a complete row,
-/// because on slow links a few writes time out while a new primary takes over. A log that has lost its majority
-/// acknowledges none. A run that compares layouts never counts, because its other shards can go on when one has
-/// stopped.
+/// Whether every run of the row acknowledged some writes, and replicated all of those.
+///
+/// Requiring that all writes succeed (`totals.complete`) would be too strict: on slow links a few time out while a new
+/// primary takes over. A log that has lost its majority acknowledges none, so this test still tells the two cases
+/// apart. That does not work with several shards, where the others go on when one has stopped. So this is false for any
+/// run that compares shard layouts.
 fn kept_serving(row: &Row) -> bool {
     row.runs.iter().all(|run| {
         run.detail.layout.is_none()

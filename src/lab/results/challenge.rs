@@ -2,13 +2,13 @@
 //! Maelstrom, the Jepsen workbench that those challenges use. Clients broadcast numbers, and a read returns all numbers
 //! that its node has.
 //!
-//! A value's latency is that of Jepsen's `set-full` checker. It runs from the value's acknowledgement, or from the
-//! first read that returns it if that ends earlier, to the start of the last read that lacks it. Each node is read only
-//! now and then, so that read usually starts well before the last node gets the value. This latency is therefore well
-//! below the time to reach all nodes.
+//! A value's latency is that of Jepsen's `set-full` checker. It begins when the value is acknowledged, or when a read
+//! first returns it if that is earlier. It ends at the start of the last read that lacks the value. Each node is read
+//! only now and then, so that read usually starts well before the last node gets the value. This latency is therefore
+//! well below the time to reach all nodes.
 //!
-//! Two rules are stricter than Maelstrom's: a value is lost if any node's final read lacks it, where Maelstrom takes
-//! the last read only, and a value that nobody broadcast fails the program.
+//! Two rules are stricter than Maelstrom's. A value is lost if any node's final read lacks it, whereas Maelstrom looks
+//! only at the very last read. And a program fails if it returns a value that nobody broadcast.
 
 use std::time::Duration;
 

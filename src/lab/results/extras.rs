@@ -25,27 +25,27 @@ const RUMORS_MAX: usize = 5_000;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::lab) struct Measures {
-    /// A reader's wait. For a client that reads its own write, it begins at the acknowledgement.
+    /// How long a read took. If a client reads its own write, the time counts from that write's acknowledgement.
     pub(in crate::lab) read_p50_ms: Option<f64>,
     pub(in crate::lab) read_p99_ms: Option<f64>,
-    /// The percentage of clients whose write and read each took at most a second. It includes the clients that only
-    /// write or only read.
+    /// The percentage of clients whose write and read (a "pair") each took at most a second. A client that only writes
+    /// or only reads counts too.
     pub(in crate::lab) pairs_available_percent: Option<f64>,
-    /// The share of nodes that a write's rumor did not reach, averaged over the writes.
+    /// The percentage of nodes that a write's rumor did not reach, averaged over the writes.
     pub(in crate::lab) rumor_missed_percent: Option<f64>,
-    /// The same share, as the theory of rumor mongering predicts it.
+    /// The same percentage, as the theory of rumor mongering predicts it.
     pub(in crate::lab) rumor_theory_percent: Option<f64>,
     /// The median time from issue to arrival at all nodes, for the writes whose rumor missed a node.
     pub(in crate::lab) repair_p50_ms: Option<f64>,
-    /// On a graph topology: the calculated latency of the hops to the farthest node, for the median write and for the
-    /// worst.
+    /// If the nodes are connected in a graph: the time that theory predicts for a write to reach its farthest node,
+    /// which is the number of hops times the link latency. For the median write and for the worst.
     pub(in crate::lab) hops_p50_ms: Option<f64>,
     pub(in crate::lab) hops_max_ms: Option<f64>,
     /// The time from the joining node's first dial until it has caught up, and the bytes that all nodes sent meanwhile.
     pub(in crate::lab) catch_up_ms: Option<f64>,
     pub(in crate::lab) catch_up_bytes: Option<f64>,
-    /// For an external store or a user's program, which are polled: the most by which an arrival may be timed late, at
-    /// the median and at p99.
+    /// The timing error of arrivals, at the median and at p99. An external store or a user's program is polled, so a
+    /// write may have arrived this much earlier than the poll that first saw it.
     pub(in crate::lab) resolution_p50_ms: Option<f64>,
     pub(in crate::lab) resolution_p99_ms: Option<f64>,
     /// The percentage of the busiest thread's runnable time in which it waited for a core.
@@ -53,8 +53,8 @@ pub(in crate::lab) struct Measures {
     /// The latency that all links have. `None` unless the run meets the assumptions of the theory, such as equal links
     /// and no failures.
     pub(in crate::lab) latency_ms: Option<f64>,
-    /// The bytes of all messages, as a share of a shared medium's capacity over the load's duration, or over a second
-    /// if that is longer.
+    /// The bytes of all messages, as a percentage of what a shared medium can carry while the load runs. A load shorter
+    /// than a second counts as one second.
     pub(in crate::lab) medium_percent: Option<f64>,
     /// The rate of the writer's port in Mbit/s, as the median over all writes. If that is unlimited, the lowest rate of
     /// any port in the profile.
@@ -62,12 +62,13 @@ pub(in crate::lab) struct Measures {
     /// Whether that median is unlimited, so that `port_mbit` is the rate of another node's port.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::lab) writer_port_unlimited: bool,
-    /// The number of Zipf ranks that a YCSB workload hashed onto its keys.
+    /// For a YCSB workload: the size of the Zipf distribution from which it draws ranks, each of which is hashed to a
+    /// key.
     pub(in crate::lab) zipf_ranks: Option<f64>,
     /// The median delay of packets on emulated links: as the profile specifies it, and as this machine achieved it.
     pub(in crate::lab) delay_planned_ms: Option<f64>,
     pub(in crate::lab) delay_measured_ms: Option<f64>,
-    /// On a running cluster (`--attach`), the mean time of a disk sync at the median peer.
+    /// On a running cluster (`--attach`): the median, over the peers, of each peer's mean time for a disk sync.
     pub(in crate::lab) sync_ms: Option<f64>,
     /// The voters of a shard as the load begins, and the most of them that were down at once.
     pub(in crate::lab) voters: Option<usize>,
@@ -79,9 +80,9 @@ pub(in crate::lab) struct Measures {
     pub(in crate::lab) messages_per_operation: Option<f64>,
 }
 
-/// Counts the nodes that could write during the profile's first network partition (*cut*). Returns the nodes that
-/// acknowledged most of their writes before the cut ended, and all nodes that got writes during it. Returns `None` if
-/// no write was issued during a cut.
+/// Counts the nodes that could write during the profile's first network partition (*cut*). Returns two numbers: the
+/// nodes that acknowledged more than half of the writes issued to them during the cut before it ended, and all nodes
+/// that got writes during it. Returns `None` if no write was issued during a cut.
 pub(super) fn cut_writers(point: &Point, history: &History) -> Option<[usize; 2]> {
     let cut = point.configuration.profile.cuts().min_by_key(|it| it.start)?;
     let during = cut.start..cut.start + cut.length;
@@ -123,8 +124,9 @@ impl Measures {
             && point.configuration.spreading.eager
             && observed.clock_error.is_none()
         {
-            // A push floods the graph, so theory expects one link latency per hop to the farthest node. The test of
-            // `clock_error` excludes a running cluster (`--attach`), whose links the profile does not describe.
+            // A push floods the graph, so theory expects one link latency per hop to the farthest node. That does not
+            // apply to a running cluster (`--attach`), whose links the profile does not describe. Only such a cluster
+            // has a `clock_error`.
             let mut hops_by_writer = BTreeMap::new();
             let hops_to_farthest =
                 |from: &usize| graph.hops(*from).into_iter().flatten().max().unwrap_or(0) as u32;
@@ -151,8 +153,9 @@ impl Measures {
 
     /// Records the median rate of the writers' ports, or the lowest rate of any port if that median is unlimited.
     fn record_port_rate(&mut self, point: &Point, history: &History, observed: &Observed) {
-        // A profile's node 0 is the first primary, which `observed.peers` names `n1`. That node and the cluster's node
-        // 0 swap numbers, and all others keep theirs.
+        // The profile and the cluster number their nodes differently. The profile's node 0 is the first primary, which
+        // `observed.peers` names `n1`. If that is the cluster's node 2, then 0 and 2 swap numbers, and all other nodes
+        // keep theirs.
         let first_primary = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
         let profile_number = |node| {
             if node == 0 {
@@ -170,12 +173,13 @@ impl Measures {
         // An unlimited port (`None`) sorts as the fastest.
         rates.sort_unstable_by_key(|it| it.unwrap_or(std::num::NonZeroU64::MAX));
         let port = rates.get(rates.len() / 2).copied().unwrap_or(ports.rate(0));
-        // Profiles hold rates in bytes per second.
+        // A profile's rates are in bytes per second.
         self.port_mbit = port.or(ports.lowest()).map(|it| it.get() as f64 * 8.0 / 1e6);
         self.writer_port_unlimited = port.is_none() && self.port_mbit.is_some();
     }
 
-    /// Records the polling resolution. `timing_errors` holds, for each arrival, the most by which it may be timed late.
+    /// Records the polling resolution. `timing_errors` says for each arrival how much earlier it may have happened than
+    /// the poll that saw it.
     pub(in crate::lab) fn record_resolution(&mut self, timing_errors: Vec<Duration>) {
         let timing_errors = Samples::new(timing_errors, 0).summary();
         (self.resolution_p50_ms, self.resolution_p99_ms) = (timing_errors.p50, timing_errors.p99);
@@ -191,7 +195,8 @@ impl Measures {
             [planned, measured].map(|it| Samples::new(it, 0).summary().p50);
     }
 
-    /// Records the share of nodes that the rumors missed, and how long anti-entropy rounds took to repair such writes.
+    /// Records the percentage of nodes that the rumors missed, and how long anti-entropy rounds took to repair such
+    /// writes.
     fn record_rumors(&mut self, history: &History, observed: &Observed) {
         let acked = history.writes.iter().enumerate().filter_map(|(index, write)| {
             let (issued, (_, stamp)) = (write.issued?, write.acked?);
@@ -203,7 +208,8 @@ impl Measures {
         for route in observed.routes.iter().filter(|route| route.carrier == Carrier::Push) {
             push_counts.entry(route.stamp).and_modify(|count| *count += 1);
         }
-        // Each write counts as having reached its writer, and every node to which a push brought it.
+        // Each write counts as having reached its writer, and every node to which a push brought it. To reach all nodes
+        // it needs `observed.copies` copies, the average number of live replicas of a shard.
         let reached = writes.len() + push_counts.values().sum::<usize>();
         let all_copies = writes.len() as f64 * observed.copies;
         self.rumor_missed_percent = (all_copies > 0.0)
@@ -221,11 +227,12 @@ impl Measures {
         self.repair_p50_ms = Spread::of(&missed.map(time_to_all).collect::<Vec<_>>()).median;
     }
 
-    /// Combines runs of equal size. The numbers of reads are summed. The shares of clients served and of nodes missed,
-    /// and the messages per operation, are averaged. The worst hop time and the voters down take the maximum, and other
-    /// measured values the median. Values that follow from the configuration come from the first run.
+    /// Combines runs of equal size. The numbers of reads are summed. The percentages of clients served and of nodes
+    /// missed, and the messages per operation, are averaged. The worst hop time and the voters down take the maximum,
+    /// and other measured values the median. Values that follow from the configuration come from the first run.
     pub(in crate::lab) fn combine(runs: &[Self]) -> Self {
         let pooled = |share: fn(&Self) -> Option<f64>| {
+            // Despite its name, this `median` is the weighted mean. Every run has the weight 1.
             Spread::pooled(runs.iter().map(|it| (share(it), 1))).median
         };
         let median = |number: fn(&Self) -> Option<f64>| {

@@ -4,9 +4,14 @@
 //! user's program. So they all share one definition of each metric. (`--peak` and `--challenge` have their own
 //! results.)
 //!
-//! An *attached* run measures a running cluster (`--attach`). Two definitions say when a write has arrived at a node:
-//! *by dot*, when the node's version vector contains the write, and *by stamp*, when the node holds its stamp or a
-//! higher one for the key. Report formats before version 7 have only the second.
+//! An *attached* run measures a running cluster (`--attach`). A *layout* is a number of shards and replicas, which the
+//! code also calls a `shape`.
+//!
+//! Convergence times depend on when a write counts as having arrived at a node, and there are two definitions:
+//!
+//! - *By dot*: when the node's version vector contains the write.
+//! - *By stamp*: when the node has the write's stamp, or a higher one, for its key. A write that was overwritten
+//!   thus arrives with its successor. Report formats before version 7 have only this definition.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +32,9 @@ use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::profile::topology::Topology;
 use crate::sim::experiment::NODES_MAX;
 
-/// The Monte Carlo cost of the epidemic model grows with the number of rounds that a message is in flight, and with the
-/// fan-out. Beyond these limits a run gets no model.
+/// The *epidemic model* predicts how many anti-entropy rounds a write needs to reach all nodes, by a Monte Carlo
+/// simulation. Its cost grows with the links' latency, measured in rounds, and with the fan-out. Beyond these two
+/// limits a run gets no prediction.
 const MODEL_LATENCY_ROUNDS_MAX: f64 = 10.0;
 const MODEL_FANOUT_LIMIT: usize = 100;
 
@@ -43,7 +49,8 @@ pub(crate) struct Measurements {
     pub(crate) command: Option<String>,
     /// The name of the question (a named experiment such as `failover`) that was asked.
     pub(crate) question: Option<String>,
-    /// Whether the rows without eager push were added by the question, for contrast, rather than by the user.
+    /// Whether the rows without eager push come from the question's default flags, which add them only for reference,
+    /// rather than from the user's `--strategies`. The fixed bounds of `--fail-if` then skip those rows.
     #[serde(skip)]
     pub(crate) has_contrast: bool,
 }
@@ -73,33 +80,37 @@ pub(crate) struct Detail {
     /// How often an older write won over a later one.
     pub(in crate::lab) inversions: Option<Inversions>,
     pub(in crate::lab) plots: Option<Plots>,
-    /// The convergence times, with refused writes counted as the slowest.
+    /// The times from a write's issue until all nodes have it. Refused writes count as the slowest.
     pub(in crate::lab) issue_to_all_ms: Option<Convergence>,
-    /// The definition of arrival behind the times and the computed stale reads. Reports before version 7 have no such
-    /// field.
+    /// Whether the times and the computed stale reads use arrival by dot or by stamp. Reports before version 7 have no
+    /// such field.
     #[serde(default = "before_version_7")]
     pub(in crate::lab) reached_by: ReachedBy,
-    /// The times by stamp, for ratios to older reports. Present only if `reached_by` is `Dot`.
+    /// The same times with arrival by stamp, so that the run can be compared with an older report. Present only if
+    /// `reached_by` is `Dot`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) by_stamp: Option<ByStamp>,
-    /// Present only if layouts are compared.
+    /// The run's layout, with its memory use, traffic and tolerated failures. Present only if layouts are compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) layout: Option<Footprint>,
     /// Caveats found during the run, such as a tested program's errors.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) findings: Vec<String>,
-    /// The profile's description. Reports before 0.9.0 have none.
+    /// The description of the network profile. Reports before 0.9.0 have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) network: Option<String>,
     /// A hash that distinguishes two versions of a profile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) network_hash: Option<String>,
-    /// Whether the attached cluster was below wire level 28, where a node gives all its writes the same value.
+    /// Whether all writes of a node had the same value. That is so in an attached cluster below wire level 28, whose
+    /// nodes cannot vary the values of test writes. See `Run::has_repeated_values`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::lab) equal_values: bool,
-    /// If clients kept writing to a failing node in this process: the acknowledged writes that only that node has. They
-    /// are removed from the run's other counts and times of writes. In strong mode it is 0, because such writes count
-    /// as lost there.
+    /// How many acknowledged writes never left a node that then failed. Present only if the nodes ran in this process,
+    /// and clients wrote to that node until it failed.
+    ///
+    /// In eventual mode these writes are left out of the run's other counts and times. Strong mode promises to keep
+    /// acknowledged writes, so there they count as lost, and this is 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) stranded: Option<usize>,
     /// Two counts for the first network partition: the nodes that acknowledged most of their writes during it, and all
@@ -108,13 +119,16 @@ pub(crate) struct Detail {
     pub(in crate::lab) cut_writers: Option<[usize; 2]>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) dropouts: Vec<Dropout>,
+    /// The run's further settings, such as its faults, topology and workload.
     #[serde(flatten)]
     pub(in crate::lab) conditions: Conditions,
+    /// The run's further measurements, such as read latencies.
     #[serde(flatten)]
     pub(in crate::lab) measures: Measures,
 }
 
-/// A peer that dropped out of an attached run: the attached member lost its link to it, or stopped measuring it.
+/// A peer that dropped out of an attached run. The member through which `--attach` measures lost its link to the peer,
+/// or stopped measuring it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct Dropout {
     pub(in crate::lab) name: String,
@@ -124,8 +138,8 @@ pub(in crate::lab) struct Dropout {
     /// How long its link was seen to be down. The peer's outage was longer, because a link ends only after about 2 s of
     /// silence.
     pub(in crate::lab) unlinked_ms: f64,
-    /// How long it took to catch up after its return. That runs from the last poll that found it unlinked, to the first
-    /// poll at which it had every write that the others held at its return.
+    /// How long it took to catch up after its return, as seen by polling. The time starts at the last poll that found
+    /// its link down. It ends at the first poll at which it had every write that the others had when it returned.
     pub(in crate::lab) catch_up_ms: Option<f64>,
 }
 
@@ -140,7 +154,7 @@ impl Detail {
         self.layout.as_ref().map(|layout| layout.shape)
     }
 
-    /// Whether both runs had the same settings, among those that `RunResult` does not hold.
+    /// Whether both runs had the same settings, among those that `RunResult` does not store.
     pub(in crate::lab) fn has_same_settings(&self, other: &Self) -> bool {
         (self.clock, self.shape(), &self.conditions)
             == (other.clock, other.shape(), &other.conditions)
@@ -170,18 +184,20 @@ impl Run {
         );
         result.verdict = Verdict::of(&measured, point.may_refuse());
         let history = recorder.history(&observed.final_states);
-        // Stale reads can be computed from arrival times only if a read returns a full local replica at once.
+        // The share of stale reads can be computed without any reads, from the times at which writes arrived at each
+        // node. That works only if every node has every key, and answers a read at once from its own copy. Otherwise
+        // the run's real reads are used. `reads_back` means that each client reads its own write at another node.
         let needs_real_reads =
             point.is_strong() || conditions.reads_back || conditions.external_system().is_some();
         let staleness = if conditions.has_readers() {
-            // A workload's reads are not timed to follow a write, so there is no curve by the time since its
-            // acknowledgement.
+            // The curve plots stale reads against the time since a write's acknowledgement. A workload's reads do not
+            // follow any particular write, so they give no curve.
             Staleness { curve: Vec::new(), ..Staleness::of_reads(&observed.reads) }
         } else if is_unsharded && !needs_real_reads {
             Staleness::from_arrival_times(&history)
         } else if point.shape.is_some() && !needs_real_reads {
-            // Layouts are shown side by side, so the total must be comparable with that of the unpartitioned layout
-            // above.
+            // The report shows this layout beside the unpartitioned one, whose total the previous branch computes for
+            // reads right at the acknowledgement. To be comparable, count only such reads here too.
             Staleness::of_reads_at_once(&observed.reads)
         } else {
             Staleness::of_reads(&observed.reads)
@@ -197,7 +213,7 @@ impl Run {
             plots: (run < PLOTTED_RUNS_MAX).then(|| {
                 let plots =
                     Plots::new(&measured, &history, staleness.curve).with_waits(&history, point);
-                // Only the first run gets plots per peer, and only if every peer holds every write.
+                // Only the first run gets plots per peer, and only if every peer stores every write.
                 match run {
                     0 if is_unsharded => plots.with_peers(&history, point, &observed),
                     _ => plots,
@@ -235,13 +251,15 @@ impl Run {
         Some(run)
     }
 
-    /// Returns the epidemic model for this run. Returns `None` unless only rounds carry the writes, the nodes form an
-    /// undisturbed full mesh of equal links, and the model is cheap enough to simulate.
+    /// Returns the epidemic model for this run. Returns `None` unless only anti-entropy rounds carry the writes, the
+    /// nodes form an undisturbed full mesh of equal links, and the model is cheap enough to simulate.
     pub(in crate::lab) fn epidemic_model(&self) -> Option<Model> {
         let Self { result, detail, .. } = self;
-        // An older report has `rounds_expected` but no `latency_ms`, because its model assumed a latency of zero.
+        // A run has `latency_ms` only if its links are equal and undisturbed. An older report lacks that field even
+        // then, but has `rounds_expected`, from a model that assumed a latency of zero.
         let latency = detail.measures.latency_ms.or(result.rounds_expected.map(|_| 0.0))?;
         let latency_rounds = latency / result.interval_ms;
+        // `classic` means synchronous rounds, in which each node contacts as many random partners as the fan-out.
         let classic_fanout = detail.conditions.classic.then_some(result.fanout);
         let applies = result.relies_on_rounds() && detail.conditions.topology == Topology::Mesh;
         let is_cheap = (0.0..=MODEL_LATENCY_ROUNDS_MAX).contains(&latency_rounds)
@@ -271,8 +289,11 @@ impl Run {
         self.detail.clock_error_ms.is_some()
     }
 
-    /// Whether the run's values were all equal, and so large that nodes transfer a repeated one only once. Its times
-    /// and bytes are then too low. Before 0.9.0, attached runs and those with a joining node wrote equal values.
+    /// Whether the run's times and bytes are too low because it repeated a large value. Nodes transfer a large value
+    /// only once, however often it is written.
+    ///
+    /// Besides the case of `equal_values`, releases before 0.9.0 wrote equal values in attached runs and in runs with a
+    /// `joiner`, a node that is absent during the load and then catches up.
     pub(in crate::lab) fn has_repeated_values(&self) -> bool {
         let (detail, is_before_0_9) = (&self.detail, self.detail.network.is_none());
         let were_equal = detail.equal_values
@@ -280,8 +301,8 @@ impl Run {
         self.result.value_bytes >= crate::protocol::transfer::VALUE_BYTES_MIN && were_equal
     }
 
-    /// Whether both runs repeat the same configuration, and so belong in one row of a report. The number of writes
-    /// counts only if a node misses them and then catches up.
+    /// Whether both runs repeat the same configuration, and so belong in one row of a report. The number of writes is
+    /// part of the configuration only with a `joiner`, because it is then how many writes that node has missed.
     pub(in crate::lab) fn is_same_row(&self, other: &Self) -> bool {
         self.detail.has_same_settings(&other.detail)
             && self.result.same_configuration(&other.result)

@@ -25,8 +25,8 @@ pub(in crate::lab) struct Footprint {
     mean: Option<Costs>,
     /// For 1, 2, … failures, up to all nodes. Empty if no key was written.
     pub(in crate::lab) availability: Vec<Availability>,
-    /// A run that keeps plot data lists all shards, and a later run only those whose verdict is not ok. Empty for a
-    /// whole configuration.
+    /// The shards at the end of a run. The first `PLOTTED_RUNS_MAX` runs list all of them, and later runs only those
+    /// whose verdict is not ok. Empty for a whole configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) placement: Vec<ShardResult>,
 }
@@ -36,7 +36,7 @@ pub(in crate::lab) struct Footprint {
 pub(in crate::lab) struct Costs {
     pub(in crate::lab) memory_bytes_max: f64,
     pub(in crate::lab) memory_bytes_mean: f64,
-    /// The largest share of all keys that one node holds.
+    /// The largest percentage of all keys that one node stores.
     pub(in crate::lab) keys_percent_max: f64,
     /// Messages per write that replicate it.
     pub(in crate::lab) replication_per_write: f64,

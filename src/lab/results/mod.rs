@@ -1,5 +1,12 @@
 //! What one run of a lab experiment records, and the figures that follow from it. Many of these types are stored in the
 //! JSON reports.
+//!
+//! - `record` collects the times of each write during a run, and evaluates them.
+//! - `result` has the stable JSON format of those results.
+//! - `extras` has the optional measurements that only some experiments produce.
+//! - `finished` combines a run's result with everything else that was measured.
+//!
+//! Most other modules compute the one kind of figure that they are named after.
 
 pub mod availability;
 pub(crate) mod challenge;

@@ -79,6 +79,7 @@ impl Placement {
 
     /// Returns the highest number of stopped voters that any shard has.
     pub(in crate::lab) fn voters_down(&self, hosts: &impl Hosts) -> usize {
+        // `Hosts::id` returns `None` for a stopped node.
         let down =
             |shard: &ShardNodes| shard.voters.iter().filter(|it| hosts.id(**it).is_none()).count();
         self.shards.iter().map(down).max().unwrap_or(0)

@@ -1,7 +1,8 @@
 //! The data behind the charts of one `compare` run, reduced to a bounded size however many writes and nodes it had.
 //!
 //! Charts over time divide the run into equal time *slots*. Charts per peer show each peer in a *lane*. The input is
-//! the run's `History`: its `writes`, and in `visible` each live node's arrival time for each write.
+//! the run's `History`. Its `writes` say when each write was issued and acknowledged, and its `visible` says when each
+//! write arrived at each live node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +25,8 @@ pub(in crate::lab) const GRAPH_NODES_MAX: usize = 40;
 /// The number of time slots into which a run is divided.
 const TIME_SLOTS: usize = 80;
 
-/// Plot data of one run. A distribution holds percentiles 0 to 100 in ms. It ends early if some writes never finished.
+/// Plot data of one run. The first three fields are distributions: the percentiles 0 to 100, in ms. If some writes
+/// never finished, the top percentiles have no value and the list is shorter.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::lab) struct Plots {
@@ -37,6 +39,7 @@ pub(in crate::lab) struct Plots {
     /// Pairs of ms since the acknowledgement and the percentage of stale reads.
     pub(in crate::lab) stale: Vec<(f64, f64)>,
     pub(in crate::lab) timeline: Option<Timeline>,
+    /// How the write with the median time to all nodes spread. `worst_write` is the same for the slowest write.
     pub(in crate::lab) median_write: Option<Propagation>,
     pub(in crate::lab) worst_write: Option<Propagation>,
     /// Only if a node fails during the load: for each time slot, its middle in seconds and the longest write latency in
@@ -75,7 +78,8 @@ pub(in crate::lab) struct Propagation {
     /// Peer names and arrival times: the writer, then the others in order of arrival.
     pub(in crate::lab) arrivals: Vec<(String, Option<f64>)>,
     /// For each of `arrivals`: the index in `arrivals` of the peer from which the write came, and whether a push or a
-    /// round made the last hop. If that peer is not listed, it is the nearest listed one on the route.
+    /// round made the last hop. `arrivals` may omit some peers of a large cluster. If it omits the sender, the index is
+    /// that of the last listed peer through which the write had passed.
     #[serde(default)]
     pub(in crate::lab) routes: Vec<Option<(usize, Carrier)>>,
 }
@@ -155,7 +159,8 @@ impl Plots {
             .iter()
             .map(|(node, times)| Lane::new(name(*node), *node, history, times, seconds));
         let mut peers: Vec<Lane> = lanes.collect();
-        // Sort by total lag, so that the lanes that are kept include the best and the worst peer.
+        // `thin_to_lanes` will keep the first and the last lane, and some in between. Sort by total lag, so that those
+        // include the best and the worst peer.
         if peers.len() > LANES_MAX {
             peers.sort_by_cached_key(|lane| (lane.lag_ms.iter().sum::<f64>() * 1e3) as u64);
         }
@@ -192,11 +197,13 @@ impl Lane {
             if is_slow && write.planned.node == node {
                 lane.unavailable.insert(slot(from));
             }
-            // A write that is still waiting for its quorum is not missing anywhere. So skip an unacknowledged write,
+            // A peer does not lag behind a write that is still waiting for its quorum. So skip an unacknowledged write,
             // and count the lag of a slow one only from its acknowledgement.
             let Some((acked, _)) = write.acked else { continue };
             let from = if is_slow { acked.as_secs_f64() } else { from };
             let until = visible.map_or(seconds, |at| at.as_secs_f64());
+            // The peer lacked the write from `from` to `until`. In each of those slots, record the age that the write
+            // reached.
             for index in slot(from)..=slot(until) {
                 let slot_end = (index + 1) as f64 * slot_seconds;
                 let age = until.min(slot_end) - from;

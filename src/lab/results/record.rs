@@ -1,28 +1,41 @@
 //! Records each write of a `compare` run, and computes the run's results.
 //!
-//! A write has *reached* a node when the node's version vector contains its dot. Its *convergence time* runs from its
-//! acknowledgement (and, separately, from its issue) until it has reached the last live node. An acknowledged write
-//! that does not reach all of them before the deadline is *unfinished*: its time is censored, not dropped.
+//! A write is *issued* when its client sends it. Its *convergence time* runs until it has reached the last live node,
+//! and is measured both from its issue and from its acknowledgement.
 //!
-//! That is the definition *by dot*. A recorder from [`Recorder::new`] knows no dots, and works *by stamp*: a write has
-//! reached a node that holds its stamp or a higher one for its key. That is exact if each write has its own key.
-//! Otherwise a write that loses a conflict counts as present wherever the winner is, as in reports before version 7.
+//! # When a write reaches a node
+//! - *By dot*, it arrives when the node's version vector contains its dot.
+//! - *By stamp*, it arrives when the node stores its stamp, or a higher one, for its key. [`Recorder::new`] uses this
+//!   definition, as did reports before version 7.
 //!
-//! A node's arrivals are recorded as stamps and dots, not as write numbers, because a write can reach other nodes
-//! before its client learns its stamp and dot. They are matched with the writes after the run.
+//! The two agree if each write has its own key. They differ in a conflict: nodes A and B write one key concurrently,
+//! and B's stamp is higher. By stamp, A's write is at B as soon as B has made its own, although B has not heard of it
+//! yet.
 //!
-//! A run is evaluated on the nodes' final state, not on what they once held:
-//! - *lost* is an acknowledged write of which no live node holds its stamp or a greater one;
-//! - *diverged* counts nodes whose fingerprint differs from the most common one among the nodes with the same version
-//!   vector. Digests cannot reveal such a difference;
-//! - *unfinished* is an acknowledged write that is not lost and that some live node never saw or no longer holds.
+//! A write can reach other nodes before its client learns its stamp and dot. So the recorder cannot tell at once which
+//! write has arrived. It records each node's stamps and dots, and matches them with the writes after the run.
 //!
+//! # Results
+//! A run is evaluated on the live nodes' final state. A node *has* a write if it ends with that write's stamp, or a
+//! higher one, for the key. An acknowledged write is
+//! - *converged* if it reached every live node, and all of them still have it;
+//! - *lost* if no live node has it;
+//! - *unfinished* otherwise: some live node did not get it before the deadline, or no longer has it.
+//!
+//! The convergence time of a lost or unfinished write is not dropped, but *censored*: it counts as longer than any
+//! measured time.
+//!
+//! A node has *diverged* if its fingerprint differs from the most common one among the nodes with its version vector.
+//! Comparing version vectors cannot reveal that.
+//!
+//! # Cost of recording
 //! The recorder is fed from many threads while the run is measured, so it has a separate lock for each write and each
 //! node. Recording a stamp is one append, into memory that was reserved in advance. Recording dots costs more: it
 //! compares two version vectors, and may allocate.
 //!
-//! Invariants: all instants are on one clock, counted from the start of the run; every issued write ends up in exactly
-//! one of converged, unfinished, lost or unacknowledged.
+//! # Invariants
+//! All instants are on one clock, counted from the start of the run. Every issued write ends up as exactly one of
+//! converged, unfinished, lost or unacknowledged.
 
 use std::time::Duration;
 
@@ -70,6 +83,7 @@ pub(in crate::lab) struct Trace {
     pub(in crate::lab) issued: Option<Duration>,
     /// When the write was acknowledged, and with which stamp.
     pub(in crate::lab) acked: Option<(Duration, Stamp)>,
+    /// The write's shard and dot, if the run has learnt them.
     pub(in crate::lab) dot: Option<(ShardId, Dot)>,
     /// When the write reached the last live replica. It is set when the run is evaluated.
     pub(in crate::lab) everywhere: Option<Duration>,
@@ -79,10 +93,10 @@ pub(in crate::lab) struct Trace {
     pub(in crate::lab) read: Option<Duration>,
 }
 
-/// Every write of a finished run, and when it became visible where.
+/// Every write of a finished run, and when it reached each node.
 pub(in crate::lab) struct History {
     pub(in crate::lab) writes: Vec<Trace>,
-    /// Each live node's number, and its time for each write.
+    /// Each live node's number, and when each of `writes` reached it. `None` if it never did.
     pub(in crate::lab) visible: Vec<(usize, Vec<Option<Duration>>)>,
 }
 
@@ -104,7 +118,7 @@ impl History {
     }
 }
 
-/// Records that a node held `stamp` for `key` from the instant `at` on.
+/// Records that a node stored `stamp` for key number `key` from the instant `at` on.
 #[derive(Debug, Clone, Copy)]
 struct Sighting {
     key: usize,
@@ -115,7 +129,7 @@ struct Sighting {
 /// The final state of a live node at the end of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeEnd {
-    /// The stamp of each key of the load, by number; `None` where it holds nothing.
+    /// The stamp of each key that the run writes, by key number; `None` where the node stores nothing.
     pub stamps: Vec<Option<Stamp>>,
     /// The hash of the node's version vector, which identifies the writes that it has.
     pub digest_hash: DigestHash,
@@ -149,29 +163,29 @@ pub struct Measured {
     pub gap: Duration,
     /// From the first issue to the last acknowledgement.
     pub span: Duration,
-    /// Acknowledged writes that became visible at every live node, and still are.
+    /// Acknowledged writes that reached every live node, and that all of them still have.
     pub converged: usize,
     /// Acknowledged writes that no live node holds.
     pub lost: usize,
-    /// Nodes that differ from others which hold the same writes.
+    /// Nodes whose data differs from that of most nodes with the same version vector.
     pub diverged: usize,
     /// Acknowledged writes that are not lost, but that some live node never got or no longer holds.
     pub unfinished: usize,
     /// From issue to acknowledgement; a write never acknowledged is censored.
     pub ack: Samples,
-    /// From acknowledgement to visible at the last live node, over acknowledged writes; zero for
-    /// one that was visible everywhere before its issuer learnt of the acknowledgement.
+    /// From acknowledgement until the last live node is reached, over acknowledged writes. It is zero for a write that
+    /// had reached all nodes before its client got the acknowledgement.
     pub converge: Samples,
-    /// From issue to visible at the last live node, over acknowledged writes.
+    /// From issue until the last live node is reached, over acknowledged writes.
     pub converge_from_issue: Samples,
-    /// From the planned instant to the issue: how well the generator kept up.
+    /// From a write's planned time to its issue, which shows how well the load generator kept up.
     pub issue_lag: Samples,
 }
 
 impl Recorder {
     /// A recorder for this load in a cluster of `nodes`.
     ///
-    /// Memory is reserved for each node to see each write once. Further sightings are recorded too, but may allocate.
+    /// Memory is reserved for one call of `seen` per node and write. Further calls are recorded too, but may allocate.
     pub fn new(nodes: usize, plan: &[PlannedWrite]) -> Self {
         Self::with(ReachedBy::Stamp, nodes, plan)
     }
@@ -192,7 +206,7 @@ impl Recorder {
         Self {
             writes: plan.iter().map(trace).collect(),
             sightings: (0..nodes).map(|_| Mutex::new(Vec::with_capacity(plan.len()))).collect(),
-            // No limit is needed, because the plan bounds the number of writes.
+            // `Receipts` needs no size limit, because the plan bounds the number of writes.
             receipts: (0..nodes).map(|_| Mutex::new(Receipts::new(usize::MAX))).collect(),
             reached_by,
         }
@@ -342,8 +356,8 @@ impl Recorder {
             .collect()
     }
 
-    /// When each write became visible at `node`: the earliest sighting of its key with its stamp or
-    /// a greater one.
+    /// Returns when each write reached `node` by stamp: the earliest time at which the node stored the write's stamp,
+    /// or a greater one, for its key.
     fn arrivals_by_stamp(&self, node: usize, traces: &[Trace]) -> Vec<Option<Duration>> {
         let mut sightings = self.sightings[node].lock().clone();
         sightings
@@ -358,8 +372,9 @@ impl Recorder {
             .collect();
         order.sort_unstable_by_key(|(key, stamp, _)| (*key, std::cmp::Reverse(*stamp)));
 
-        // Both lists are sorted by key, and then by falling stamp. So one sweep suffices: the sightings that count
-        // for a write include all that counted for the previous write to its key.
+        // Both lists are sorted by key, and then by falling stamp. A sighting of stamp 9 counts for the write with
+        // stamp 9, and for all following writes to that key, whose stamps are lower. So one pass over both lists
+        // suffices, which keeps the earliest time that it has seen for the current key.
         let mut visible = vec![None; traces.len()];
         let mut sightings = sightings.into_iter().peekable();
         // The current key, and the earliest of its sightings so far.
@@ -728,7 +743,7 @@ pub(crate) struct Observed {
     pub(crate) costs: Costs,
     /// How each write first came to each node, as far as the nodes have recorded it.
     pub(crate) routes: Vec<DeliveryHop>,
-    /// The live replicas of a shard, on average.
+    /// The average number of live replicas per shard.
     pub(crate) copies: f64,
     /// Node names, by number. A node without an entry is called `n1`, `n2` and so on.
     pub(crate) peers: Vec<String>,
@@ -736,9 +751,9 @@ pub(crate) struct Observed {
     pub(crate) clock_error: Option<Duration>,
     /// The answered reads that were checked for staleness.
     pub(crate) reads: Vec<Read>,
-    /// The combined result of a run that was evaluated shard by shard. In such a run a peer may hold only some of the
-    /// writes. So it has no plots per peer, and even in eventual mode its stale reads come from `reads` and not from
-    /// the arrival times.
+    /// The combined result, if the run was evaluated shard by shard. A node then stores only the writes of its own
+    /// shards, so its arrival times are incomplete. Such a run therefore has no plots per node. Its stale reads are
+    /// counted from `reads`, even in eventual mode, where they are otherwise derived from the arrival times.
     pub(crate) by_shard: Option<Measured>,
 }
 
@@ -753,8 +768,8 @@ pub(crate) struct DeliveryHop {
 }
 
 impl DeliveryHop {
-    /// Converts the `arrivals` that node `to` recorded. `number` gives a sender's node number, and arrivals from
-    /// senders without one are skipped.
+    /// Converts the `arrivals` that node `to` recorded. `node_number` maps a sender's id to its number, and arrivals
+    /// from senders without one are skipped.
     pub(in crate::lab) fn all(
         to: usize,
         arrivals: &[Arrival],

@@ -54,7 +54,8 @@ pub struct RunResult {
     pub nodes: usize,
     /// The period of each node's rounds.
     pub interval_ms: f64,
-    /// The fan-out setting: the most peers to which a write is pushed directly, or the partners of a classic round.
+    /// The fan-out setting: the most peers to which a write is pushed directly. With a classic strategy, in which all
+    /// nodes start their rounds together, it is the number of each node's partners in a round.
     pub fanout: usize,
     /// Writes issued.
     pub writes: usize,

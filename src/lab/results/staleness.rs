@@ -32,8 +32,8 @@ pub(in crate::lab) struct StaleReads {
 
 /// The stale reads of one run.
 pub(in crate::lab) struct Staleness {
-    /// The counts that tables show. Depending on the constructor, they cover t = 0, the first millisecond, or all
-    /// reads.
+    /// The counts that tables show. They are for t = 0 with `from_arrival_times`, for the first millisecond with
+    /// `of_reads_at_once`, and for all reads with `of_reads`.
     pub(in crate::lab) total: StaleReads,
     /// Pairs of t in ms and the percentage of stale reads, by ascending t.
     pub(in crate::lab) curve: Vec<(f64, f64)>,
@@ -65,7 +65,7 @@ impl Staleness {
         let mut curve = Vec::new();
         for t in [0.0].into_iter().chain(log_steps).map(Duration::from_secs_f64) {
             curve.extend((!delays.is_empty()).then(|| (milliseconds(t), stale_after(t).percent())));
-            // From here on only the writes that never arrive are missing, so the curve stays flat.
+            // `censored` counts the writes that never arrive. Once only those are missing, the curve stays flat.
             if delays.above(t) == delays.censored() {
                 break;
             }

@@ -15,11 +15,13 @@
 //!
 //! They are asymptotic, and Quorumor's nodes do not act in step. So what is compared with the measurement is the
 //! **reference**: a seeded Monte Carlo simulation of this protocol's own schedule. Every node has a timer with the same
-//! period and a phase of its own; when it fires, the node turns to the next partner of a random permutation of all
-//! others (a fresh one when it is used up); the write is issued at a random instant at a random node. Time is counted
-//! in periods, so 2.3 rounds of 100 ms are 230 ms. For two nodes this is solved by hand: with push only the writer's
-//! timer matters, whose next firing is uniform over one period, hence a median of 0.5; with push-pull the earlier of
-//! two counts, P(T > t) = (1 − t)², hence a median of 1 − √½ ≈ 0.293.
+//! period and a phase of its own. When it fires, the node turns to the next partner of a random permutation of all
+//! others (a fresh one when it is used up). The write is issued at a random instant at a random node. Time is counted
+//! in periods, so 2.3 rounds of 100 ms are 230 ms.
+//!
+//! The case of two nodes can be solved exactly. With push, only the writer's timer matters. Its next firing is uniform
+//! over one period, hence a median of 0.5. With push-pull, the write travels when the first of the two timers fires, so
+//! P(T > t) = (1 − t)², hence a median of 1 − √½ ≈ 0.293.
 //!
 //! Phases stay the same for a whole run. In a small cluster, a run with lucky phases is therefore fast however many
 //! writes it has. So the reference also gives the bounds between which the median of a single run falls nine times out

@@ -7,8 +7,9 @@
 //! The comparison opens a *session* at each peer, with a lease. When the session is closed or its lease expires, the
 //! peer deletes the probe keys and restores its settings and the cluster's mode.
 //!
-//! A *point* is one combination of the compared parameters, and is measured in one or more *runs*. The points in the
-//! cluster's current mode come first, so the mode changes at most once and back.
+//! A *point* is one combination of the compared parameters, and is measured in one or more *runs*. Its `config` is the
+//! workload, and its `configuration` the mode, gossip strategy and cluster size. The points in the cluster's current
+//! mode come first, so the cluster switches modes at most once, and then back at the end.
 
 mod clock;
 mod disks;
@@ -133,7 +134,7 @@ impl Attached<'_> {
         measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
         let CompareConfig { writes, keys, runs, value_bytes, .. } = *self.config;
-        // A run writes `writes` values, and after all runs the probe keys hold `stored_values`.
+        // Limit the bytes of one run's `writes`, and also those of the values that the probe keys store after all runs.
         let stored_values = keys.min(writes.saturating_mul(runs));
         let total_value_bytes = writes.max(stored_values).saturating_mul(value_bytes);
         if writes.max(keys) > WRITES_MAX || total_value_bytes > VALUES_BYTES_MAX {
@@ -146,6 +147,7 @@ impl Attached<'_> {
         let result = future::or(fail_on_stop(stop), future::or(runs, session.keep_alive())).await;
         measurements.notes.extend(session.dropout_messages());
         let closed = session.close().await;
+        // `axes.methods` are the values of `--strategies`.
         let changes_settings = self.switches_mode(&cluster)
             || !self.axes.methods.is_empty()
             || self.axes.varies_gossip();
@@ -156,6 +158,7 @@ impl Attached<'_> {
                     self.notify(&format!("Restored {mode} mode and each node's strategy."));
                 }
             }
+            // The caller reports `NotRestored`. After any other error, the nodes may not have got the request to close.
             Ok(()) | Err(AttachError::NotRestored) => {}
             Err(_) => self.announce(
                 format!("The nodes undo the comparison when their lease ends, in {LEASE:?}."),
@@ -195,6 +198,7 @@ impl Attached<'_> {
         self.check_shards(&cluster, measurements)?;
         self.check_experiment(&session, &cluster, measurements)?;
         self.announce_absent(&session, &cluster, measurements)?;
+        // Nodes report when each write's dot arrives only from wire level 26.
         if !session.reports_dots() {
             self.announce(OLD_WIRE_LEVEL_WARNING.to_owned(), measurements);
         }
@@ -266,8 +270,9 @@ impl Attached<'_> {
             && !self.switches_mode(cluster)
         {
             return Err(AttachError::NoGossip);
-        // Level 28 (release 0.9.0) added the timing of reads, and a different value for each write. Equal values
-        // distort a run only from `VALUE_BYTES_MIN` on, the size from which nodes deduplicate them.
+        // Level 28 (release 0.9.0) added the timing of reads, and a different value for each write. Older nodes write
+        // the same value every time. That distorts a run if the value has at least `VALUE_BYTES_MIN`, because such a
+        // value is sent to each peer only once.
         } else if session.level < LEVEL_28 && !self.axes.read_at.is_empty() {
             return Err(AttachError::Refused(
                 "timing reads needs wire level 28: finish the upgrade".to_owned(),
@@ -353,6 +358,7 @@ impl Attached<'_> {
                 variation,
                 layout,
             };
+            // With `--read-at`, reads go to a peer with a given role. Skip the point if no peer has that role.
             if let Some(role) = point.conditions.read_at
                 && !runner.has_reader().await?
             {
@@ -370,7 +376,7 @@ impl Attached<'_> {
                 let run = self.run_once(&runner, run, (mode, epoch), &mut delays).await?;
                 measurements.runs.push(run);
             }
-            // Only a comparison of just modes and strategies gets notes on its slowest peer.
+            // Add a note on the slowest peer, but only if the comparison varies nothing except modes and strategies.
             let slowest =
                 delays.describe(&session.names()).filter(|_| !self.axes.varies_beyond_strategies());
             let with_method =
@@ -397,6 +403,7 @@ impl Attached<'_> {
         cluster: &Description,
     ) -> Result<(), AttachError> {
         let restore = self.switches_mode(cluster).then_some((cluster.mode, cluster.epoch));
+        // The reads of a run use additional keys.
         let keys = self.config.keys + READ_KEYS;
         // The nodes need the absent members only in order to leave them out of a mode switch.
         let absent =
@@ -437,7 +444,7 @@ impl Attached<'_> {
         run.detail.dropouts = monitor.dropouts();
         let members = session.ids().len() + session.absent().len();
         if 2 * session.dropout_messages().len() > members {
-            // Their leases may have expired, in which case they have deleted the probe keys.
+            // The leases of those peers may have expired, in which case they have deleted the probe keys.
             return Err(AttachError::Unreachable(
                 "most peers dropped out, so the run was discarded".to_owned(),
             ));
@@ -463,8 +470,8 @@ impl Attached<'_> {
     fn points(&self, cluster: &Description, nodes: usize) -> Vec<Point> {
         let mut points = self.axes.points(&self.config_for(cluster, nodes));
         for point in &mut points {
-            // No client reads its own write back at another peer. The writer would have to signal the reader, and that
-            // signal is no faster than the write itself.
+            // Turn off `reads_back`, with which each client reads its own write at another peer. On real machines the
+            // writer would have to signal the reader, and that signal is no faster than the write itself.
             (point.clock, point.conditions.reads_back) = (cluster.clock, false);
             if self.axes.topologies.is_empty() && !point.is_strong() {
                 point.conditions.topology = cluster.structure.unwrap_or_default().topology;
@@ -473,8 +480,9 @@ impl Attached<'_> {
         points
     }
 
-    /// Returns the settings, besides the strategy, that the nodes must override for `point`, or `None` if there are
-    /// none.
+    /// Returns the settings that the nodes must override for `point`, or `None` if there are none: the time between
+    /// rounds, the fan-out, the *overlay* (topology and rumor mongering), and the copies that a write waits for. The
+    /// strategy is passed separately.
     fn variation<R: MemberRpc>(
         &self,
         point: &Point,

@@ -1,8 +1,11 @@
 //! The clients of a `compare` run on real or simulated nodes in this process.
 //!
-//! Each planned operation of the *load* is its own client, and starts on time whether or not earlier ones have
-//! finished. A writer may then wait for copies, and read its write back at another node. After the load, separate
-//! *probes* can measure stale reads: each writes a fresh key, and reads it at another node after a short delay.
+//! The *load* is the run's planned reads and writes. Each of them is issued by a client of its own, which starts on
+//! time whether or not earlier ones have finished. A writer may then wait for copies, and read its write back at
+//! another node. The type `PlannedWrite` describes the planned reads too.
+//!
+//! After the load, separate *probes* can measure stale reads: each writes a fresh key, and reads it at another node
+//! after a short delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -74,8 +77,8 @@ impl<B: Testbed> Clients<'_, B> {
             if nodes.iter().any(|node| outages.stays_up(*node)) {
                 nodes.retain(|node| outages.stays_up(*node));
             }
-            // All appends come from one writer, so they must all pick the same node. The seed is `!client`, because
-            // `client` itself seeds the choice of the node to read at, and the two choices must be independent.
+            // All appends come from one writer, so they all count as client 0 and pick the same node. `rng(client)`
+            // later chooses the node to read at. The bitwise NOT gives this choice an independent seed.
             let client = if self.is_append_workload() { 0 } else { operation.index };
             PlannedWrite {
                 node: self.rng(!client).choice(nodes).unwrap_or(operation.node),
@@ -230,8 +233,8 @@ impl<B: Testbed> Clients<'_, B> {
         Some(value.and_then(|it| write_number(&it)).filter(|it| *it < self.run_state.plan.len()))
     }
 
-    /// Returns a random node with this role for the client's key: if possible one that stays up, and then one other
-    /// than the client's own node.
+    /// Returns a random node that has this role in the shard of the client's key. It prefers nodes that are not
+    /// scheduled to fail, and among those, nodes other than the client's own.
     fn node_with_role(
         &self,
         role: ReadAt,

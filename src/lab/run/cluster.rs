@@ -44,8 +44,9 @@ use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
 
 pub use crate::lab::error::MeasureError;
 
-/// This budget, divided by the number of link ends, limits concurrent handshakes: to 2 at 100 nodes, and 33 at 25. All
-/// nodes share one network thread, and a burst that delays it makes them suspect each other.
+/// The number of concurrent handshakes is this budget divided by the number of link ends, n × (n − 1). That gives 2 at
+/// 100 nodes, and 33 at 25. All nodes use one network thread, and a burst of handshakes that delays it makes their
+/// failure detectors suspect each other.
 const HANDSHAKE_BUDGET: usize = 20_000;
 const CONCURRENT_HANDSHAKES_MIN: usize = 2;
 
@@ -141,7 +142,8 @@ struct RealTestbed<'a> {
     /// The silenced nodes, which still run but are cut off from the network. Each has its traffic counters from the
     /// moment that it was silenced.
     silent: Mutex<BTreeMap<usize, (Node, Sent)>>,
-    /// The testbed node that plays the profile's node 0. Testbed node 0 takes its number in the profile.
+    /// A network profile names nodes by number, and the run chooses which node is the profile's node 0. This is that
+    /// node's index in `nodes`. It swaps numbers with the node at index 0, and every other node's number is its index.
     profile_node_zero: Mutex<usize>,
     /// Holds the data directories. Nodes have them only if one joins or returns after the load.
     folder: Option<TempDir>,

@@ -1,9 +1,10 @@
 //! Drives one `compare` run on a [`Testbed`], a cluster of real or simulated nodes in this process. It forms the
 //! cluster, applies the load and the scheduled failures, waits for convergence and evaluates the result.
 //!
-//! The `Point` holds the experiment's parameters, and the `Placement` says which nodes hold and vote for each shard.
-//! Stamps and version vectors mean something only within a shard, so each shard is evaluated on its own replicas. An
-//! unpartitioned cluster has one shard.
+//! The `Point` has the experiment's parameters, and the `Placement` says which nodes store and vote for each shard.
+//! `RunState` has the planned operations, and records what happens to each write (its `Trace`). Stamps and version
+//! vectors mean something only within a shard, so each shard is evaluated on its own replicas. An unpartitioned cluster
+//! has one shard.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,12 +61,14 @@ pub(in crate::lab) async fn measure(
 
     let first_shard = &placement.shards[0];
     let first_primary = first_shard.primary(testbed).unwrap_or(first_shard.replicas[0]);
-    // In profiles, charts and exports, node 0 is the primary at the start of the load, if there is one. A swap is its
-    // own inverse, so this list converts between their numbers and the testbed's in both directions.
+    // Network profiles, charts and exports call the primary at the start of the load node 0, while in the testbed it
+    // may be any node. If it is the testbed's node 2, this list is `[2, 1, 0, 3, …]`. A swap is its own inverse, so the
+    // list converts node numbers in both directions.
     let mut profile_numbers: Vec<_> = (0..testbed.size()).collect();
     profile_numbers.swap(0, first_primary);
     let down = nodes_down(point, run_state, &placement);
     let outages = Outages::new(point, &profile_numbers, &placement, &down);
+    // Start the profile's schedule of partitions, and cut off the nodes that are down for the whole run.
     testbed.start_profile(first_primary);
     down.iter().for_each(|node| testbed.silence(*node, true));
 
@@ -81,7 +84,7 @@ pub(in crate::lab) async fn measure(
     let sent = traffic().since(traffic_before);
     let cpu_load = cpu_meter.and_then(|meter| meter.read());
 
-    // Read the nodes' state before the probes for stale reads write more keys.
+    // Take all measurements of the nodes' state now, because `probe_stale_reads` below writes more keys.
     let costs = Costs {
         messages: sent.messages(),
         bytes: sent.bytes,
@@ -97,7 +100,7 @@ pub(in crate::lab) async fn measure(
         routes: collect_routes(testbed, &placement),
         ..Observed::default()
     };
-    // A node that serves clients until it fails may be left with writes that no other node holds.
+    // If a node serves clients until it fails, it may take with it writes that no other node has.
     let stranded = point
         .failing_node_has_clients
         .then(|| drop_stranded_writes(testbed, point, run_state, &placement, &outages));
@@ -105,13 +108,15 @@ pub(in crate::lab) async fn measure(
     let memory = placement.memory_bytes(testbed);
     let mut final_placement = placement.clone();
     final_placement.count_keys(testbed);
+    // The load has reads if each client reads its own write at another node, or if `--workload` includes some.
     let load_has_reads = point.conditions.reads_back || point.conditions.has_readers();
     if load_has_reads {
         observed.reads =
             answered_reads.iter().map(|read| check_staleness(read, run_state)).collect();
     } else if point.conditions.joiner.is_none() && (point.is_strong() || point.layout().is_some()) {
-        // In strong mode and with shards, the arrival times do not show which reads would be stale, so make real reads.
-        // They come after the load, so that their messages do not count towards its cost.
+        // Normally the stale reads are calculated from the times at which writes arrived at each node. That does not
+        // work in strong mode or with shards, so make real reads there. They come after the load, so that their
+        // messages do not count towards its cost.
         observed.reads = clients.probe_stale_reads().await;
     }
 
@@ -125,6 +130,7 @@ pub(in crate::lab) async fn measure(
     let voters = Some(first_shard.voters.len()).filter(|count| *count > 0);
     run.detail.measures.voters = voters;
     run.detail.measures.voters_down = voters.and(Some(voters_down));
+    // A point has a `shape` only if the experiment compares layouts.
     run.detail.layout = point.shape.map(|shape| {
         Footprint::of_run(
             shape,
@@ -139,6 +145,7 @@ pub(in crate::lab) async fn measure(
     if load_has_reads {
         record_reads(&answered_reads, point, run_state, costs, &mut run);
     }
+    // The `joiner` is a node that was absent during the load.
     if point.conditions.joiner.is_some() {
         measure_catch_up(testbed, point, &mut run).await?;
     }
@@ -149,7 +156,7 @@ pub(in crate::lab) async fn measure(
 async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunError> {
     testbed.link().await?;
     let is_in_mode = |shard: &ShardNodes| {
-        // Exactly the shards in strong mode have voters.
+        // A shard has voters if and only if it is in strong mode.
         let has_voters = !shard.voters.is_empty();
         has_voters == point.is_strong()
             && shard.voters.len() >= point.conditions.voters_wanted.unwrap_or(0)
@@ -158,12 +165,12 @@ async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement
     let placement = match poll_until(testbed, FORMING_TIME_MAX, settled).await {
         Some(placement) => placement,
         None if point.layout().is_some() => return Err(RunError::NotFormed),
-        // The public `simulated::measure` cannot return an error. Go on, and the run's verdict will show if writes were
-        // not acknowledged.
+        // Simulated runs cannot fail here, because the public `simulated::measure` returns no error. Go on instead. If
+        // writes are then not acknowledged, the run's verdict shows it.
         None if point.config.simulate => Placement::unsharded(testbed),
         None => return Err(MeasureError::NotOpened.into()),
     };
-    // The first replica is the preferred primary, if it votes.
+    // A shard's first replica is its preferred primary, unless that replica is no voter.
     let has_preferred_primary = |shard: &ShardNodes| {
         !shard.voters.contains(&shard.replicas[0])
             || shard.primary(testbed) == Some(shard.replicas[0])
@@ -177,8 +184,8 @@ async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement
     Ok(placement)
 }
 
-/// Writes the keys that must exist before the load. If a node is to miss the load and return after it, this also stops
-/// that node, which is the last one.
+/// Writes the keys that must exist before the load. If the last node is to miss the load and return after it, this also
+/// stops that node.
 async fn prepare_for_load(clients: &Clients<'_, impl Testbed>) -> Result<(), RunError> {
     let Clients { testbed, point, placement, .. } = *clients;
     let (deadline, last_node) = (point.config.deadline, testbed.size() - 1);
@@ -195,7 +202,7 @@ async fn prepare_for_load(clients: &Clients<'_, impl Testbed>) -> Result<(), Run
         poll_until(testbed, deadline, || replicas_agree(testbed, placement).then_some(())).await;
         if joiner == Joiner::Returning {
             if point.has_late_joiner {
-                // The node is not one of the initial nodes, so it must first join in order to return later.
+                // The last node has not been started yet. It must join the cluster once, so that it can return later.
                 testbed.start(last_node).await?;
                 let joined = || Placement::read(testbed).filter(|it| replicas_agree(testbed, it));
                 poll_until(testbed, FORMING_TIME_MAX, joined).await.ok_or(RunError::NotLoaded)?;
@@ -206,8 +213,8 @@ async fn prepare_for_load(clients: &Clients<'_, impl Testbed>) -> Result<(), Run
     Ok(())
 }
 
-/// Returns the nodes that are down from the start of the load. If the point sets the number of voters or adds a
-/// non-voter, voters are chosen first.
+/// Returns the nodes that are down from the start of the load. They are chosen at random, but if the point sets the
+/// number of voters or adds a non-voter, voters are chosen first.
 fn nodes_down(point: &Point, run_state: &RunState, placement: &Placement) -> Vec<usize> {
     let mut down = run_state.failure_order.clone();
     if point.conditions.voters_wanted.is_some() || point.has_non_voter {
@@ -257,10 +264,13 @@ fn replicas_agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     })
 }
 
-/// Removes from the run the *stranded* writes, which only a failed node holds, and the writes that a failed node never
-/// acknowledged. Returns how many of the removed writes were acknowledged.
+/// Removes from the run two kinds of write that cannot be expected to reach all nodes:
 ///
-/// Strong mode promises to keep acknowledged writes, so there they stay in the run and count as lost.
+/// - *Stranded* writes, which were acknowledged but are only at a failed node. Strong mode promises to keep
+///   acknowledged writes, so there they stay in the run and count as lost.
+/// - Writes that were sent to a failed node and never acknowledged.
+///
+/// Returns the number of stranded writes that were removed.
 fn drop_stranded_writes(
     hosts: &impl Hosts,
     point: &Point,
@@ -271,12 +281,13 @@ fn drop_stranded_writes(
     let is_stranded = |(shard, dot)| {
         let replicas =
             placement.shards.iter().filter(|it| it.id == shard).flat_map(|it| &it.replicas);
-        // For each replica, whether it holds the write, or `None` if it has failed.
+        // For each replica, whether it has the write, or `None` if it has failed.
         let held = Vec::from_iter(
             replicas.map(|node| hosts.with_shard(*node, shard, |replica, _| replica.holds(dot))),
         );
         let has_failed_replica = held.contains(&None);
-        // This needs a live replica. The writes of a shard without any stay in the run, and count as lost.
+        // At least one replica must be running. If all have failed, the shard's writes stay in the run and count as
+        // lost.
         let live_replicas_lack_it = held.contains(&Some(false)) && !held.contains(&Some(true));
         !point.is_strong() && has_failed_replica && live_replicas_lack_it
     };
@@ -297,8 +308,9 @@ fn drop_stranded_writes(
 
 /// Evaluates each shard on its own replicas, and returns the results by shard.
 ///
-/// For a partitioned cluster, `observed` gets the combined result. For an unpartitioned one it gets the nodes' final
-/// states, which `Run::new` evaluates; the returned list is then empty unless layouts are compared.
+/// For a partitioned cluster, this also stores the combined result in `observed`. For an unpartitioned one it stores
+/// only the nodes' final states there, which `Run::new` evaluates later. The returned list is then needed only to
+/// compare layouts, and is otherwise empty.
 fn evaluate_shards(
     hosts: &impl Hosts,
     point: &Point,
@@ -380,7 +392,9 @@ fn record_reads(
         let times = trace.issued.zip(trace.acked);
         times.is_some_and(|(issued, (acked, _))| acked <= issued + AVAILABLE_WITHIN)
     };
-    // A client that reads back its write counts as served through its read, so its write is not counted separately.
+    // Availability counts the clients that were served in time. A client that writes and then reads its write is
+    // counted once, by its read, whose `is_in_time` includes the write. Otherwise writers and readers are separate
+    // clients.
     let (reads_issued, writers_served) = if point.conditions.reads_back {
         (result.acked, 0)
     } else {
@@ -391,9 +405,9 @@ fn record_reads(
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
     let served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
     let clients = result.writes + run_state.reads.len();
-    // The field's name calls a client's write and read a "pair". A client that makes only one of them counts too.
+    // The field's name calls one client's operations a "pair", even if the client only writes or only reads.
     measures.pairs_available_percent = Some(rounded(100.0 * served as f64 / clients.max(1) as f64));
-    // The remaining figures belong to the experiments that are about reads.
+    // The remaining figures are reported only by experiments that measure reads.
     if !point.conditions.counts_reads() {
         return;
     }
@@ -409,8 +423,8 @@ fn record_reads(
     }
 }
 
-/// Starts the last node, which has missed the load. Records the time and the traffic until it is a full member that
-/// holds what the others do.
+/// Starts the last node, which has missed the load. Records the time and the traffic until it is a full member and has
+/// the same data as the others.
 async fn measure_catch_up(
     testbed: &impl Testbed,
     point: &Point,

@@ -29,7 +29,7 @@ use crate::server::rpc::probe::{Command, Echoes, Outcome};
 use crate::server::rpc::{Request, Response};
 use crate::text::{distinguish, printable};
 
-/// The number of pings that all pairs share, within the bounds below for each pair.
+/// The number of pings in the whole test. They are divided among the pairs of members, within the bounds below.
 const PINGS: usize = 15_000;
 const PAIR_PINGS_MIN: usize = 3;
 const PAIR_PINGS_MAX: usize = 200;
@@ -51,15 +51,18 @@ const MBIT_PER_BYTE: f64 = 8e-6;
 /// How many members compete to be the hub. The hub is also measured against this many members at once.
 const HUB_CANDIDATES: usize = 5;
 
-/// Two concurrent transfers share a medium if their rates, each as a fraction of its rate alone, sum to less than this.
-/// The sum is 2.0 on a switch, and 1.0 on one medium.
+/// Decides whether two concurrent transfers share a medium. Each one's rate is divided by the rate that it reached
+/// alone, and the two fractions are added. A switch gives 1.0 + 1.0, and one medium about 0.5 + 0.5. A sum below this
+/// limit counts as one medium.
 const SHARED_BELOW: f64 = 1.4;
 
 /// A transfer has slowed down if it reaches less than this fraction of its rate alone.
 const SLOWED_BELOW: f64 = 0.9;
 
-/// The hub may be wireless too if a transfer between two wireless members exceeds this fraction of the rate to the hub.
-/// With a wired hub the fraction is 0.5, because such a transfer crosses the air twice, and one to the hub only once.
+/// Decides whether the hub is wireless too, by comparing two transfers from a wireless member: one to another wireless
+/// member, and one to the hub. The first crosses the air twice, to the access point and back. A transfer to a wired hub
+/// crosses it once, so the first reaches 0.5 of its rate. With a wireless hub both are equally fast. Above this
+/// fraction, the hub may be wireless.
 const WIRELESS_HUB_ABOVE: f64 = 0.75;
 
 /// The highest rate that is tested for a shared medium. Faster transfers may slow each other in the hub's CPU.
@@ -68,7 +71,7 @@ const MEDIUM_MBIT_MAX: f64 = 300.0;
 /// A member's send and receive rates count as symmetric if the higher is less than this times the lower.
 const SYMMETRIC_BELOW: f64 = 1.5;
 
-/// A cheap command without effects. An answer shows that the member is still there.
+/// A cheap command without effects (it asks for wire levels). An answer shows that the member is still there.
 const LIVENESS_CHECK: Command = Command::Levels;
 
 /// How long the members refuse other measurements after each renewal of the reservation.
@@ -194,9 +197,10 @@ impl<R: MemberRpc> LinkTest<'_, R> {
                 self.network.unmeasured.push(format!("A transfer with {} failed.", member.name));
             }
         }
+        // In strong mode, list the primary first: a network profile that is saved from this test makes the first member
+        // its node 0.
         let state = self.caller.rpc.snapshots(&[coordinator]).await?.pop().flatten();
         let primary = state.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
-        // The primary goes first, because it is node 0 in a profile that is saved from this test.
         members.sort_by_key(|(node, _)| Some(*node) != primary);
         let members = members.into_iter().map(|(_, member)| member).collect();
         Ok(Network { members, medium_mbit, ..self.network })
@@ -240,15 +244,16 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         let size = nodes.len();
         // There are about size² / 2 pairs.
         let count = (2 * PINGS / (size * size)).clamp(PAIR_PINGS_MIN, PAIR_PINGS_MAX) as u16;
-        // Only one member of a pair pings the other: the lower index if the sum of both is even, and otherwise the
-        // higher. All members then ping about equally many peers.
+        // Only one member of a pair pings the other. If that were always the lower index, member 0 would do most of the
+        // work. So it is the lower index if the sum of both is even, and otherwise the higher.
         let peers_pinged_by = |index: usize| {
             let pings = |other: &usize| {
                 *other != index && (index < *other) == (index + other).is_multiple_of(2)
             };
             Vec::from_iter((0..size).filter(pings).map(|other| nodes[other]))
         };
-        // All members ping at once, so each pauses `size` times as long as the cluster as a whole.
+        // All members ping at once. To keep `PING_PAUSE` between two pings in the whole cluster, each member pauses
+        // `size` times as long.
         let pause = PING_PAUSE * size as u32;
         let commands = (0..size).map(|index| {
             (nodes[index], Command::Ping { peers: peers_pinged_by(index), count, pause })
@@ -310,9 +315,11 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         let mut commands = Vec::new();
         for flow @ (from, to) in flows {
             let Some(path) = self.paths.get(flow) else { continue };
-            // A distant pair gets more time to ramp up, but no more than its share of the test's total time.
+            // A pair with a long round trip needs more time to reach its full rate. It gets that, up to one member's
+            // part of the time for all members.
             let ramp_up = Duration::from_secs_f64(RAMP_UP_ROUND_TRIPS * path.round_trip_ms / 1e3);
             let time = time.max(ramp_up.min(TRANSFERS_TIME / self.names.len() as u32));
+            // The receiver performs the transfer, by downloading filler bytes from the sender.
             commands.push((*to, Command::Fetch(*from, time)));
         }
         let outcomes = self.caller.request(commands).await?;
@@ -405,9 +412,11 @@ impl<R: MemberRpc> LinkTest<'_, R> {
 
     /// Looks for a shared medium, marks its members as wireless, and returns its rate in Mbit/s.
     ///
-    /// The member with the lowest send rate sends to the hub, while the hub sends to each other member in turn. If no
-    /// member shares a medium with that sender, the test is repeated with the median sender. If that finds none either,
-    /// `find_lossy_medium` decides.
+    /// The member with the lowest send rate sends to the hub, while the hub sends to each other member in turn. A
+    /// receiver shares a medium with the sender if both transfers slow down.
+    ///
+    /// The slowest sender may just have a slow link of its own, and share it with no one. The test is then repeated
+    /// with the median sender. If that finds no medium either, `find_lossy_medium` decides.
     async fn find_medium(
         &self,
         hub: NodeId,
@@ -428,7 +437,8 @@ impl<R: MemberRpc> LinkTest<'_, R> {
             };
             // The members that share a medium with the sender, each with its receive rate alone.
             let mut sharing = Vec::new();
-            // The second pass skips the slowest member, which the first has found to share with no one.
+            // The receivers are all other candidates, except that the second attempt skips the slowest one. The first
+            // attempt has shown that it shares no medium.
             for (receiver, _, receive_rate) in
                 faster.iter().chain(candidates[..sender_index].iter().skip(1))
             {
@@ -440,7 +450,7 @@ impl<R: MemberRpc> LinkTest<'_, R> {
                     .run_transfers(&[(*sender, hub), (hub, *receiver)], self.transfer_time())
                     .await?;
                 // On a shared medium both transfers slow down. If only one does, its acknowledgements have merely
-                // queued behind the other transfer, so that does not count.
+                // queued behind the other transfer's data, which is no sign of a medium.
                 let is_shared = <[f64; 2]>::try_from(both_rates).is_ok_and(|[to_hub, from_hub]| {
                     let (send_fraction, receive_fraction) =
                         (to_hub / send_rate, from_hub / receive_rate);
@@ -457,7 +467,7 @@ impl<R: MemberRpc> LinkTest<'_, R> {
             // as one to the hub.
             let (partner, _) = sharing[0];
             let direct_rate = self.total_rate(&[(*sender, partner)]).await?;
-            // `sharing` lacks the sender and the hub.
+            // `on_same_medium` lists neither the sender nor the hub.
             let all_others_share = sharing.len() + 2 == members.len();
             let is_hub_wireless =
                 direct_rate > Some(WIRELESS_HUB_ABOVE * send_rate) && all_others_share;
@@ -472,11 +482,13 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         self.find_lossy_medium(hub, members).await
     }
 
-    /// Detects a lossy medium, which two transfers may fail to saturate, because loss slows each of them. Returns its
-    /// rate in Mbit/s, and marks all members but the hub as wireless.
+    /// Looks for a medium that loses packets. If there is one, returns its rate in Mbit/s and marks all members but the
+    /// hub as wireless.
     ///
-    /// The hub sends to several members while they send to it. A full-duplex link then carries the sum of the hub's
-    /// send and receive rates, but a medium only about one of them.
+    /// Loss slows each transfer so much that two of them may not fill the medium. They then do not slow each other, and
+    /// `find_medium` misses it. So this test uses more transfers: the hub sends to several members while they send to
+    /// it. If the hub alone sent and received 20 Mbit/s, a full-duplex link now carries 40 in total, but a medium only
+    /// about 20.
     async fn find_lossy_medium(
         &self,
         hub: NodeId,
@@ -507,7 +519,8 @@ impl<R: MemberRpc> LinkTest<'_, R> {
     }
 }
 
-/// Derives a pair's path from the echoes of `packets` pings. An error is a phrase that follows the pair's names.
+/// Computes a pair's round trip and loss from the echoes of `packets` pings. An error is the rest of a sentence that
+/// begins with the two members' names.
 fn summarize_echoes(echoes: Echoes, packets: u16) -> Result<Path, &'static str> {
     let times = match echoes {
         Echoes::NoLink => return Err("have no link"),

@@ -21,7 +21,7 @@ pub(in crate::lab) struct RunState {
     pub(in crate::lab) workload: Workload,
     /// The planned writes. None is planned for a node that `--down N` stops.
     pub(in crate::lab) plan: Vec<PlannedWrite>,
-    /// The planned reads of a mixed workload.
+    /// The planned reads of a mixed workload. `PlannedWrite` describes a read too.
     pub(in crate::lab) reads: Vec<PlannedWrite>,
     /// The nodes in a random order. `--down N` stops the first N.
     pub(in crate::lab) failure_order: Vec<usize>,
@@ -52,6 +52,7 @@ impl RunState {
             // The workload has numbered only the writers. Convert that to the node's own number.
             write.node = writers[write.node];
             if point.has_distinct_keys {
+                // Give each operation a key of its own.
                 (write.key, workload.keys) = (write.index, workload.writes);
             }
         }

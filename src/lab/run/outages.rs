@@ -1,8 +1,9 @@
 //! Injects the scheduled node failures (`Fault`s) of a `compare` run. A failed node is cut off from the network, and
 //! may return later.
 //!
-//! A fault names either a node, or whichever node is the primary when it starts. Clients must know in advance which
-//! nodes to avoid, so the *victim* of such a fault is first predicted, and corrected when the fault starts.
+//! A fault names either a node, or whichever node is the primary when the fault starts. The node that it takes down is
+//! its *victim*. The load's clients avoid the nodes that are going to fail, so they must know all victims before the
+//! run. The victim of a fault of the primary is therefore predicted at first, and corrected when the fault starts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +14,12 @@ use crate::lab::run::testbed::Testbed;
 use crate::lock::Mutex;
 use crate::protocol::profile::Fault;
 
-/// Each fault with its victim's number in the testbed.
+/// The faults of one run, each with its victim. The victim is given by its number in the `Testbed`, the real or
+/// simulated cluster under test.
 pub(in crate::lab) struct Outages(Mutex<Vec<(usize, Fault)>>);
 
-/// Predicts the victim of each fault, assuming that the primary is always the first of `replicas` that is up.
+/// Predicts the victim of each fault, assuming that the primary is always the first of `replicas` that is up. A fault
+/// of the primary is dropped if no replica is up at its start.
 pub(crate) fn victims(mut faults: Vec<Fault>, replicas: &[usize]) -> Vec<(usize, Fault)> {
     // Among simultaneous faults those that name a node come first, because they change which node is the primary.
     faults.sort_by_key(|fault| (fault.start, fault.node.is_none()));
@@ -35,8 +38,10 @@ fn is_down(faults: &[(usize, Fault)], node: usize, at: Duration) -> bool {
 }
 
 impl Outages {
-    /// Schedules the point's faults. `testbed_numbers` maps each node's number in the profile to its number in the
-    /// testbed. The nodes in `down` stay down for the whole run.
+    /// Schedules the point's faults. The nodes in `down` stay down for the whole run.
+    ///
+    /// Faults use the network profile's node numbers, in which node 0 is the primary at the start. `testbed_numbers`
+    /// maps each of those to the node's number in the testbed.
     pub(in crate::lab) fn new(
         point: &Point,
         testbed_numbers: &[usize],
@@ -51,15 +56,15 @@ impl Outages {
         for fault in &mut faults {
             fault.node = fault.node.map(|number| testbed_numbers[number]);
         }
-        // The profile's node 0 is the first primary. The first shard's replicas are expected to take over from it in
+        // The expected order of primaries: first the profile's node 0, and then the first shard's replicas in their
         // order.
         let mut replicas = [&testbed_numbers[..1], &placement.shards[0].replicas].concat();
         replicas.retain(|node| !down.contains(node));
         Self(Mutex::new(victims(faults, &replicas)))
     }
 
-    /// Whether no scheduled fault has hit this node or is predicted to. That includes the nodes that are down for the
-    /// whole run, since they have no faults.
+    /// Whether this node is the victim of no fault, past or predicted. Despite the name, that is also true of a node
+    /// that is down for the whole run, since it has no faults.
     pub(in crate::lab) fn stays_up(&self, node: usize) -> bool {
         self.0.lock().iter().all(|(victim, _)| *victim != node)
     }
@@ -78,14 +83,15 @@ impl Outages {
         for at in times {
             testbed.sleep_until(began + at).await;
             let (mut faults, mut primary) = (self.0.lock(), placement.shards[0].primary(testbed));
-            // A fault of the primary that starts now hits the real primary. If there is none, or another fault has just
-            // taken it, the predicted victim stays.
+            // Correct the prediction for a fault of the primary that starts now: its victim is the real primary. Keep
+            // the prediction if there is no primary, or if another such fault has just taken it.
             for (victim, _) in
                 faults.iter_mut().filter(|(_, fault)| fault.start == at && fault.node.is_none())
             {
                 *victim = primary.take().unwrap_or(*victim);
             }
-            // Faults may overlap, so a node returns only if no other fault covers this time.
+            // Disconnect or reconnect the victim of each fault that starts or ends now. Faults may overlap, so a node
+            // returns only if no other fault still keeps it down.
             for (victim, _) in faults.iter().filter(|entry| start_and_end(entry).contains(&at)) {
                 testbed.silence(*victim, is_down(&faults, *victim, at));
             }

@@ -333,8 +333,8 @@ impl RunState<'_> {
         key_name(&self.prefix, write)
     }
 
-    /// Feeds the acknowledgements and sightings into the recorder, and evaluates the run like any other. A write
-    /// reaches the first server when it is acknowledged.
+    /// Feeds the acknowledgements and sightings into the recorder, and evaluates the run like any other. The first
+    /// server is not polled: a write counts as arriving there when it is acknowledged.
     fn evaluate(&self, run: usize, sightings: &[Vec<Sighting>], seconds: f64) -> Run {
         let empty_state = NodeEnd {
             stamps: vec![None; self.plan.len()],

@@ -1,8 +1,9 @@
 //! Simulated nodes for a run of `compare --simulate`: the same clients, protocol and evaluation as on real nodes, in
 //! virtual time.
 //!
-//! The driver and its clients are one future, which `measure_point` polls by hand. While every client waits, it steps
-//! the simulated cluster (the `Rig`) until a step wakes a client. So time advances only while every client waits.
+//! The *driver* (`run::driver`) carries out a run through the `Testbed` trait. It and its clients are one future, which
+//! `measure_point` polls by hand. While every client waits, `measure_point` steps the simulated cluster (the `Rig`)
+//! until a step wakes a client. So time advances only while every client waits.
 //!
 //! Processing takes no time here, so what is measured is the protocol over the links. A write that needs no other node
 //! is acknowledged at once. The same seed gives the same numbers on every machine.
@@ -172,6 +173,7 @@ impl State {
                 self.replies.insert(token, reply);
                 wake_waiters(&mut self.waiting, Awaited::Reply(token));
             }
+            // A peer says whether it has the write that a `WAIT` asked about.
             RigOutput::Answer(token, answer) => {
                 self.copies.entry(token).and_modify(|it| it.on_reply(answer));
                 wake_waiters(&mut self.waiting, Awaited::Reply(token));
@@ -298,8 +300,8 @@ impl Testbed for SimulatedTestbed<'_> {
         self.write(node, b"APPEND", key, value).await
     }
 
-    /// Queries the peers as a server does, until `count` of them have confirmed the write. If `node` does not hold the
-    /// write, a replica that does sends the queries, and a round trip to that replica is added.
+    /// Implements `WAIT`: queries the peers as a server does, until `count` of them have confirmed the write. If `node`
+    /// does not have the write, a replica that has it sends the queries, and a round trip to that replica is added.
     async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]) {
         let is_holder = |candidate: &&usize| {
             self.with_shard(**candidate, written.shard, |shard, _| shard.holds(written.dot))

@@ -1,17 +1,20 @@
 //! `compare --baseline`: compares the results with those of an earlier report.
 //!
-//! Configurations are matched when they have the same parameters (see [`RunResult::same_configuration`]). Seeds may
-//! differ, and so may the number of writes, unless a node misses them and catches up. The report shows the ratio of the
-//! medians over runs, current to baseline: 2.00 is twice as much. Timings from two invocations on a busy machine differ
-//! by 15 to 25 % without any cause, so a ratio is called *clear* only if both sides have at least [`RUNS_CLEAR`] runs
-//! whose ranges do not overlap.
+//! A configuration is matched with the baseline's runs that have the same parameters (see
+//! [`RunResult::same_configuration`]). The seeds may differ. So may the number of writes, except in experiments that
+//! time how a node catches up on them.
 //!
-//! Too few samples give no verdict: a p99 of fewer than [`SAMPLES_MIN`] writes is only their maximum. Then, or if the
-//! baseline lacks a configuration that it should have, the comparison says so (exit code 8) and shows what it has.
+//! The report shows the median over the current runs divided by the baseline's: 2.00 is twice as much. Timings from two
+//! invocations on a busy machine differ by 15 to 25 % without any cause. So a ratio is called *clear* only if both
+//! sides have at least [`RUNS_CLEAR`] runs, and the two sides' ranges do not overlap.
 //!
-//! Releases have changed what some flags and built-in profiles mean. So that the ratios show changes of the software
-//! and not of the experiment, `Baseline::align` repeats the baseline's version of the experiment, and `adopt_load`
-//! takes over its load.
+//! A configuration with fewer than [`SAMPLES_MIN`] writes gets no verdict, because their p99 is only their maximum. In
+//! that case, or if the baseline lacks a configuration that it should have, the comparison says so, shows what it has
+//! and exits with code 8.
+//!
+//! Releases have changed what some flags and built-in profiles mean, but the ratios should show changes of the software
+//! and not of the experiment. So `Baseline::align` runs the experiment as the baseline's release did, and `adopt_load`
+//! copies the baseline's load parameters.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -55,7 +58,8 @@ pub struct Match {
 /// The change of one metric relative to the baseline.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Change {
-    /// The current value divided by the baseline's. `None` if either was not reached, or only the baseline's is zero.
+    /// The current value divided by the baseline's. `None` if either has no value, as when its runs did not converge,
+    /// or if only the baseline's is zero.
     pub ratio: Option<f64>,
     /// Whether both sides have enough runs, and their ranges do not overlap.
     pub clear: bool,
@@ -130,7 +134,8 @@ impl Baseline {
     /// Adjusts run number `run` of the experiment `point` to match the baseline's, where an earlier release gave the
     /// same flags another meaning. Returns a note for each adjustment.
     ///
-    /// Each step recognizes such a baseline by its runs, mostly by a field that they lack.
+    /// Each adjustment recognizes such an old baseline by its runs, mostly because they lack a field that was added
+    /// with the change.
     pub(crate) fn align(&self, point: &mut Point, run: usize) -> Vec<&'static str> {
         let mut notes = Vec::new();
         self.align_seed(point, run, &mut notes);
@@ -140,8 +145,8 @@ impl Baseline {
         notes
     }
 
-    /// Earlier releases derived the runs' seeds differently. If the base seed is the same, shifts it so that this run
-    /// gets the seed that it had in the baseline.
+    /// Earlier releases derived the runs' seeds from the base seed differently. If the baseline has the same base seed,
+    /// this shifts the base seed of `point`, so that this run gets the seed that it had in the baseline.
     fn align_seed(&self, point: &mut Point, run: usize, notes: &mut Vec<&'static str>) {
         let config = &mut point.config;
         let baseline_seed =
@@ -178,8 +183,9 @@ impl Baseline {
         }
     }
 
-    /// Undoes two later changes to the load, if the baseline predates them: the YCSB keys' lower skew, and the clients
-    /// that stay at a failing node until it fails.
+    /// Undoes two changes to the load, if the baseline predates them. One is that YCSB workloads now put less load on
+    /// their hottest keys (`zipf_ranks`). The other is that a node that is going to fail now serves clients until it
+    /// does. A baseline from before that change lacks the count `stranded`.
     fn align_load(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
         let details = || self.runs.iter().map(|it| &it.detail);
         // Here and below, `take` switches the newer behaviour off, and tells whether it was on.
@@ -195,7 +201,8 @@ impl Baseline {
         }
     }
 
-    /// Lets a node that returns after missing writes (a *joiner*) be a voter, if it was one in the baseline.
+    /// In a catch-up experiment, the node that returns after missing writes (`Joiner::Returning`) is normally not a
+    /// voter. Makes it one, if it was one in the baseline.
     fn align_joiner(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
         let had_voting_joiner = |Run { result, detail, .. }: &Run| {
             (result.consistency, result.nodes) == (Consistency::Strong, point.configuration.nodes)
@@ -214,7 +221,8 @@ impl Baseline {
         &self.runs
     }
 
-    /// Returns the baseline's runs with the same parameters.
+    /// Returns the baseline's runs with the same parameters. `detail` has those that were added to reports after
+    /// `RunResult`.
     pub(in crate::lab) fn matching_runs(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
         let same = self.runs_with(run, detail);
         if !same.is_empty() {
@@ -225,7 +233,7 @@ impl Baseline {
     }
 
     /// Returns the baseline's runs whose parameters equal those of `run` and `detail`. Two profile names are equal if
-    /// they are paths to one file, and the returned runs then get the name of `run`.
+    /// they are paths to one file, and the returned runs then get the profile name of `run`.
     fn runs_with(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
         // If a node catches up, the number of writes that it missed is a parameter too.
         let missed_writes = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
@@ -248,9 +256,12 @@ impl Baseline {
     }
 }
 
-/// Copies each load parameter (`--writes`, `--rate`, `--keys`, `--values`) from the baseline's runs of the same kind of
-/// experiment, unless the user has set it or one of those runs already has the current value. `axes` holds the values
-/// that the comparison varies. Returns the flags that changed, with their values.
+/// Copies the load parameters (`--writes`, `--rate`, `--keys`, `--values`) from the baseline to `config`. Returns the
+/// flags that changed, with their values.
+///
+/// Only the baseline's runs of the same kind of experiment count: with the same workload, and with or without a node
+/// that catches up. `axes` says which kind the current one is. A parameter is left alone if the user has set it, or if
+/// one of those runs already has its current value.
 pub(crate) fn adopt_load(
     config: &mut CompareConfig,
     axes: &Axes,
@@ -265,7 +276,7 @@ pub(crate) fn adopt_load(
     let mut changed = Vec::new();
     // Returns the value to use for one flag.
     let mut adopt = |flag: &str, current: f64, value_of: &dyn Fn(&Run) -> Option<f64>| {
-        // A report with only the stable fields has 0 for the others.
+        // A report may omit the fields that are not part of its stable format. They read as 0, so skip such values.
         let recorded =
             || baseline.iter().filter(is_same_kind).filter_map(value_of).filter(|it| *it > 0.0);
         let adopted = recorded()
@@ -278,7 +289,8 @@ pub(crate) fn adopt_load(
     let writes = |run: &Run| axes.missed.is_empty().then(|| run.operations() as f64);
     let keys = |run: &Run| {
         let conditions = &run.detail.conditions;
-        // With programs, external stores and appends, the experiment itself sets the number of keys.
+        // With a user's program, an external store or the append workload, the experiment itself sets the number of
+        // keys.
         let uses_keys_flag = axes.programs.is_empty()
             && conditions.store.is_none()
             && conditions.workload != Some(Mix::Append);
@@ -313,7 +325,7 @@ impl Match {
 impl Change {
     /// Compares the spread of one number over the current runs with that over the baseline's.
     pub(in crate::lab) fn between(now: Spread, before: Spread) -> Self {
-        // `None` is a value that was not reached, which lies above every number.
+        // `None` means that the run never got there, as when it did not converge. That counts as above every number.
         let is_below = |low: Spread, high: Spread| match (low.max, high.min) {
             (Some(low), Some(high)) => low < high,
             (Some(_), None) => true,

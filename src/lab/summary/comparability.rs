@@ -1,5 +1,5 @@
-//! Detects differences in set-up between two reports' runs of one configuration. With such a difference, their ratio
-//! does not reflect a change in the software.
+//! Detects differences in set-up between the runs that two reports have for one configuration. If the set-ups differ,
+//! the ratio of their results does not show a change in the software.
 
 use crate::lab::format::listed;
 use crate::lab::results::finished::Run;
@@ -8,8 +8,8 @@ use crate::lab::results::finished::Run;
 const REPEATED_VALUES_WARNING: &str = "all large values were equal and travelled only once, as before 0.9.0, so its times and bytes \
     are too low. Measure it again.";
 
-/// Returns a warning if a report from before 0.9.0 repeated one large value. A later report marks such runs with
-/// `equal_values` and stores its own note, so it needs no warning.
+/// Returns a warning if a report from before 0.9.0 wrote the same large value again and again. A later report marks
+/// such runs with `equal_values` and already contains a note on them, so it needs no warning.
 pub(super) fn repeated_values(runs: &[Run]) -> Option<String> {
     let is_affected = |run: &Run| run.has_repeated_values() && !run.detail.equal_values;
     runs.iter().any(is_affected).then(|| format!("In this report {REPEATED_VALUES_WARNING}"))
@@ -21,8 +21,9 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
     let differs_in = |of: fn(&Run) -> f64| of(one) != of(other) && of(one) > 0.0 && of(other) > 0.0;
     let only_one_has = |has: fn(&Run) -> bool| has(one) != has(other);
     let (a, b) = (&one.detail, &other.detail);
-    // A *port* is the bandwidth that a node's links share. Release 0.9.0 reported no port rate if the writer's
-    // port was unlimited, and later ones do. With the same profile, that is no difference in set-up.
+    // A port is the uplink that all links of a node use together. If the writing node's port was unlimited, release
+    // 0.9.0 reported no port rate, whereas later releases report that of another node. So if both runs used the same
+    // profile, a rate that only one of them reports is no difference in set-up.
     let is_port_only_unreported = a.network_hash.is_some()
         && a.network_hash == b.network_hash
         && (a.measures.writer_port_unlimited || b.measures.writer_port_unlimited);
@@ -50,6 +51,7 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
             "the load on the hottest keys",
         ),
         (differs_in(|it| it.detail.measures.voters.unwrap_or(0) as f64), "the number of voters"),
+        // A run counts `stranded` writes only if clients kept writing to the node that failed.
         (
             a.conditions.faults.is_some() && only_one_has(|it| it.detail.stranded.is_some()),
             "whether the failing node has clients",

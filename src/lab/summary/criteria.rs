@@ -1,8 +1,10 @@
 //! The metrics by which the rows of a `compare` report are compared, and their formatting.
 //!
-//! A `Row` is the repeated runs of one configuration. A metric gives a `Spread` for it: the range over those runs, and
-//! in `median` the value to show. For most shares and costs, that value is *pooled*: taken over the writes of all runs
-//! together. "To all" means from a write's issue until all live replicas have it.
+//! A `Row` is the repeated runs of one configuration. A metric turns a row into a `Spread`: the range of the runs'
+//! values, and the one value that tables show. That value is in the field `median`, but is not always a median. For
+//! most percentages and costs it is *pooled*, a mean weighted by the size of each run. With `worst` it is the maximum.
+//!
+//! A write's *time to all* runs from its issue until all live replicas have it.
 
 use crate::lab::format::{bytes, number, share, short};
 use crate::lab::results::convergence;
@@ -11,7 +13,8 @@ use crate::lab::results::statistics::Spread;
 use crate::lab::summary::row::{Row, pooled};
 use crate::text::counted;
 
-/// A p99 gets its own column if it exceeds this many times the median, and is long enough for a person to notice.
+/// A table adds a column for a metric's p99 if the p99 exceeds both `TAIL_FACTOR` times the median and `TAIL_MS_MIN`, a
+/// delay that a person notices.
 const TAIL_FACTOR: f64 = 5.0;
 const TAIL_MS_MIN: f64 = 100.0;
 
@@ -37,6 +40,7 @@ pub(in crate::lab) const fn metric(
     Metric { title, unit, spread_of, theory: |_| None, tail: None }
 }
 
+/// The time from a write's issue to its acknowledgement.
 pub(in crate::lab) const WRITE_LATENCY: Metric = Metric {
     tail: Some(&metric("Writer's p99", "ms", |row| row.summary.ack_ms.p99)),
     ..metric("Writer's wait", "ms", |row| row.summary.ack_ms.p50)
@@ -47,11 +51,13 @@ pub(in crate::lab) const READ_LATENCY: Metric = Metric {
     tail: Some(&metric("Reader's p99", "ms", |row| row.spread(|it| it.read_p99_ms))),
     ..metric("Reader's wait", "ms", |row| row.spread(|it| it.read_p50_ms))
 };
-/// The convergence time in round intervals, rounded up. A write waits only part of an interval for its first round, so
-/// a time of 2.3 intervals means that it took 3 rounds.
+/// How many gossip rounds the median write takes to reach all replicas, in the runs where only rounds spread writes. It
+/// is the time to all divided by the round interval, rounded up. A write waits only part of an interval for its first
+/// round, so a time of 2.3 intervals means 3 rounds.
 pub(in crate::lab) const ROUNDS: Metric = Metric {
     theory: |row| {
-        // The formulas assume that an exchange, of up to four messages, ends within its round.
+        // The textbook formulas hold only for synchronous ("classic") rounds, and only if an exchange of up to four
+        // messages ends within its round. `latency_rounds` is a link's latency divided by the interval.
         let ends_in_round = |latency_rounds: f64| 4.0 * latency_rounds < 1.0;
         let classic_model = row.runs[0]
             .epidemic_model()
@@ -67,6 +73,7 @@ pub(in crate::lab) const ROUNDS: Metric = Metric {
 };
 pub(in crate::lab) const TIME_TO_ALL: Metric = Metric {
     tail: Some(&TIME_TO_ALL_P99),
+    // Without a prediction from the gossip model, use the latency of the hops through the topology's graph.
     theory: |row| row.summary.theory_ms.map(|it| it.p50).or(row.totals.measures.hops_p50_ms),
     ..metric("Time from issue to all", "ms", |row| row.totals.issue_to_all_ms.p50)
 };
@@ -80,17 +87,19 @@ pub(in crate::lab) const STALE_READ_SHARE: Metric = metric("Stale reads", "%", |
     let runs: Vec<_> = row.runs.iter().map(|run| Some(run.detail.stale_reads?.percent())).collect();
     Spread { median: row.totals.stale_reads.map(|it| it.percent()), ..Spread::of(&runs) }
 });
-/// The share of clients whose write, and read if they make one, took at most a second.
+/// The percentage of clients that were served in time: their write and their read, if they make one, each took at most
+/// a second.
 pub(in crate::lab) const AVAILABILITY: Metric = metric("Served in 1 s", "%", |row| {
     Spread::pooled(row.runs.iter().map(|run| (run.served_percent(), run.operations())))
 });
-/// The share of writes that all live nodes held at the end.
+/// The percentage of writes that all live nodes had at the end.
 pub(in crate::lab) const CONVERGED_SHARE: Metric = metric("On every node", "%", |row| {
     pooled(&row.runs, |it| {
         Some(100.0 * it.result.converged as f64 / it.result.writes.max(1) as f64)
     })
 });
-/// The share of overwrites that lost to a write which was acknowledged before they began.
+/// The percentage of overwrites in which the older value won: `SET k 2` began after `SET k 1` was acknowledged, and yet
+/// lost to it.
 pub(in crate::lab) const OLDER_WON: Metric = metric("Older won", "%", |row| {
     let percent = |counts: Option<Inversions>| {
         counts
@@ -120,7 +129,7 @@ pub(in crate::lab) const MESSAGES_PER_OPERATION: Metric =
     });
 pub(in crate::lab) const BYTES_PER_WRITE: Metric =
     metric("Bytes per write", "B", Row::bytes_per_write);
-/// With rumor mongering, the share of nodes that a write's rumor did not reach.
+/// With rumor mongering, the percentage of nodes that a write's rumor did not reach.
 pub(in crate::lab) const RUMOR_MISSED_SHARE: Metric = Metric {
     theory: |row| row.totals.measures.rumor_theory_percent,
     ..metric("Nodes missed", "%", |row| {
@@ -130,7 +139,8 @@ pub(in crate::lab) const RUMOR_MISSED_SHARE: Metric = Metric {
 /// The time to all for the writes whose rumor missed a node, so that anti-entropy rounds had to deliver them.
 pub(in crate::lab) const REPAIR_TIME: Metric =
     metric("Time until repaired", "ms", |row| row.spread(|it| it.repair_p50_ms));
-/// For an external store or program, the most by which polling may time an arrival late.
+/// An external store or program is polled to see when a write arrives, so an arrival is noticed late. This is the
+/// median of the upper bounds on that error.
 pub(in crate::lab) const POLL_RESOLUTION: Metric =
     metric("Resolution", "ms", |row| row.spread(|it| it.resolution_p50_ms));
 /// The time that a new or returning node takes to catch up. `CATCH_UP_BYTES` is the traffic of all nodes meanwhile.
@@ -148,9 +158,11 @@ pub(in crate::lab) fn format_range(spread: Spread) -> String {
 }
 
 impl Metric {
-    /// Returns the row's value, or `None` if it was not measured. If the row has operations that were not served, a
-    /// missing time is taken to be a percentile that falls on one of them. It is then *not reached*, and returned as
-    /// infinite.
+    /// Returns the row's value, or `None` if it was not measured.
+    ///
+    /// A time can also be missing because operations never finished. If 60% of the writes were refused, for example,
+    /// there is no median time. So in a row with unserved operations, a missing time is returned as infinite, which
+    /// tables show as "not reached".
     pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
         let has_unserved = !row.totals.complete
             || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);

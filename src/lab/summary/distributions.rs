@@ -11,8 +11,8 @@ pub(in crate::lab) fn acknowledged(row: &Row) -> Vec<(f64, f64)> {
     or_summary_percentiles(cumulative_curve(row, |it| &it.ack_ms, |_| 1.0), row.summary.ack_ms)
 }
 
-/// Returns the cumulative distribution of the convergence time. Plot data covers only acknowledged writes, so the curve
-/// ends at their share.
+/// Returns the cumulative distribution of the convergence time. Only acknowledged writes have plot data, so the curve
+/// ends at their percentage of all writes.
 pub(in crate::lab) fn converged(row: &Row) -> Vec<(f64, f64)> {
     let acked_share = |run: &Run| run.result.acked as f64 / run.result.writes.max(1) as f64;
     or_summary_percentiles(
@@ -51,7 +51,7 @@ fn plotted_runs(row: &Row) -> impl Iterator<Item = (&Run, &Plots)> {
 }
 
 /// Merges the runs' percentiles into one cumulative distribution. `pick` selects a run's percentiles 0 to 100, and
-/// `share` is the fraction of its writes that they cover.
+/// `share` returns the fraction of its writes from which they were computed.
 fn cumulative_curve(
     row: &Row,
     pick: fn(&Plots) -> &Vec<f64>,

@@ -80,8 +80,8 @@ impl<'a> Panel<'a> {
             self.line("Acknowledged within 1 s (%)", |row, _| row.served_cell()),
             self.line("Stale reads (%)", |row, _| row.stale_reads_cell()),
         ];
-        // The breakdown divides all messages by the writes. With reads, it would charge their messages to the writes,
-        // so omit it.
+        // The sub-items so far (replication, forwarding and rounds) are messages per write. If the load has reads,
+        // those figures would include the reads' messages too, so omit them.
         lines.retain(|line| !(has_reads && line.is_part));
         if self.columns.iter().any(|(row, _)| row.has_conflicts()) {
             lines.push(self.line("Conflicts (% of writes)", |row, _| row.conflicts_cell()));
@@ -125,7 +125,8 @@ impl<'a> Panel<'a> {
     }
 }
 
-/// Formats the worst-case share of keys served. A greedy search gives only an upper bound, which is marked.
+/// Formats the percentage of keys that are still served after the worst set of failures. If that set was found by a
+/// greedy search, a worse one may exist, so the figure is marked with `≤`.
 fn worst_percent(availability: &Availability) -> String {
     let bound = if availability.worst_is_exact { "" } else { "≤" };
     format!("{bound}{}", percent(availability.worst_percent))

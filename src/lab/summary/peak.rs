@@ -81,8 +81,9 @@ impl Report {
         self.notes.iter().cloned().chain(busy).chain(repeated).collect()
     }
 
-    /// Whether the report comes from a release whose load repeated its values, and used large ones. Nodes transfer a
-    /// repeated large value only once. Only the command line records the values' size.
+    /// Whether the rates may be too high because the load repeated large values, as it did in 0.7.0 and 0.8.0. Nodes
+    /// transfer a repeated large value only once. The report has no field for the values' size, so this reads it from
+    /// the command line.
     fn has_repeated_values(&self) -> bool {
         let size = self.command.split(' ').skip_while(|it| *it != "--values").nth(1);
         matches!(self.version.as_str(), "0.7.0" | "0.8.0")

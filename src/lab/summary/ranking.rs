@@ -1,5 +1,8 @@
 //! Decides which of two rows of a `compare` report did better in a metric, where lower is better. A row is the repeated
 //! runs of one configuration. A difference counts only if the ranges of the runs do not overlap.
+//!
+//! A value is *not reached* if it is a percentile that falls on an operation that was never served. It counts as
+//! infinite.
 
 use crate::lab::summary::criteria::Metric;
 use crate::lab::summary::row::Row;

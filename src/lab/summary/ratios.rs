@@ -76,6 +76,7 @@ pub(crate) struct Ratios {
 
 impl Ratios {
     pub(crate) fn new(a: &[Row], b: &[Row]) -> Self {
+        // A run with a `joiner` measures how an absent node catches up.
         let columns: &[Metric] = if b.iter().any(|row| row.totals.conditions.joiner.is_some()) {
             &[CATCH_UP_TIME, CATCH_UP_BYTES]
         } else {

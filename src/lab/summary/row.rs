@@ -2,8 +2,12 @@
 //! cells.
 //!
 //! Rows with the same network profile and cluster size are shown together, and the *variant* label tells them apart.
-//! `Conditions` holds the less common parameters, such as faults, the topology or an external system to measure. A
-//! *pooled* figure is taken over the writes of all runs together.
+//! `Conditions` has the less common parameters, such as faults, the topology or an external system to measure. The
+//! *layout* is the numbers of shards and replicas, and a *swept* parameter is a numeric one that the comparison varies,
+//! such as the fan-out.
+//!
+//! A `Spread` describes how one figure differs between the runs. A *pooled* figure is taken over the writes of all runs
+//! together, and is stored in the spread's `median` although it is a mean.
 
 use serde::Serialize;
 
@@ -31,7 +35,7 @@ use crate::text::printable;
 /// The repeated runs of one configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct Row {
-    /// The figures of report format 1. `totals` has those that later formats added.
+    /// The figures that the first version of the report format had. `totals` has those that later versions added.
     pub(in crate::lab) summary: Summarised,
     pub(in crate::lab) totals: Totals,
     /// Never empty.
@@ -50,21 +54,24 @@ pub(crate) struct Row {
 pub(in crate::lab) struct Totals {
     pub(in crate::lab) clock: Clock,
     pub(in crate::lab) clock_error_ms: Option<f64>,
+    /// The largest percentage of a run for which the measuring process's busiest thread ran or waited for a core.
     pub(in crate::lab) busy_percent: Option<f64>,
     /// Whether the measuring machine, and not the protocol, limited the runs.
     pub(in crate::lab) saturated: bool,
     /// Whether every read was answered, every write was acknowledged and reached all live replicas, and every run's
     /// verdict is ok. An incomplete row can look fast, so reports show no ratio to it.
     pub(in crate::lab) complete: bool,
-    /// The share of the writes of all runs that was acknowledged within a second.
+    /// The percentage of the writes of all runs that was acknowledged within a second.
     pub(in crate::lab) served_percent: Option<f64>,
     /// Warnings to show beside the numbers.
     pub(in crate::lab) caveats: Vec<String>,
     pub(in crate::lab) stale_reads: Option<StaleReads>,
     /// How often an older write won over a later one.
     pub(in crate::lab) inversions: Option<Inversions>,
+    /// The run's layout with its measurements, if layouts are compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) layout: Option<Footprint>,
+    /// The time from issuing a write until it has reached all live replicas.
     pub(in crate::lab) issue_to_all_ms: Percentiles,
     pub(in crate::lab) interval_ms: f64,
     pub(in crate::lab) fanout: usize,
@@ -101,11 +108,13 @@ impl Row {
         let Run { result: first, detail: Detail { conditions, .. }, .. } = &runs[0];
         let measures = Measures::combine(&details().map(|it| it.measures).collect::<Vec<_>>());
         let saturation = warnings::saturation(&runs[0], &summary, busy_percent, &measures);
+        // `shortfall` describes unacknowledged, unfinished and lost writes, and a verdict that is not ok.
         let shortfall = warnings::shortfall(&runs);
         let unanswered_reads = measures.reads_unanswered.filter(|it| *it > 0).zip(measures.reads);
         let unanswered = unanswered_reads
             .map(|(count, all)| format!("{count} of {all} reads were not answered"));
-        // Runs tend to repeat their findings, so show those of the first run that has any.
+        // Findings are problems that a run noticed, such as a tested program's errors. Runs tend to repeat them, so
+        // show only those of the first run that has any.
         let findings = details().map(|it| it.findings.clone()).find(|it| !it.is_empty());
         let totals = Totals {
             issue_to_all_ms: convergence::of_runs(&runs),
@@ -140,8 +149,9 @@ impl Row {
         Self { summary, totals, runs, shows_clock, shows_topology, swept: swept.to_vec() }
     }
 
-    /// Returns the row with times by the older definition of arrival, in which a higher stamp for the key counts too.
-    /// Returns `None` unless its runs have both kinds of times.
+    /// Returns the row with its arrival times defined as in older reports, so that it can be compared with them. There,
+    /// a write counts as arrived at a node once its key has the same or a higher stamp, even if the write itself never
+    /// came. Returns `None` unless all runs have recorded such times too.
     pub(in crate::lab) fn by_stamp(&self) -> Option<Self> {
         let runs = self.runs.iter().map(Run::by_stamp).collect::<Option<_>>()?;
         Some(Self::new(runs, self.shows_clock, self.shows_topology, &self.swept))
@@ -173,7 +183,7 @@ impl Row {
         axis.value(&self.runs[0])
     }
 
-    /// How one of the [`Measures`] differs over the runs.
+    /// Returns how one number of `Measures` differs between the runs.
     pub(in crate::lab) fn spread(&self, number: fn(&Measures) -> Option<f64>) -> Spread {
         Spread::of(&self.runs.iter().map(|run| number(&run.detail.measures)).collect::<Vec<_>>())
     }
@@ -318,7 +328,8 @@ impl Row {
         let conditions = &self.totals.conditions;
         let (least, most) = (down().min().unwrap_or(0), down().max().unwrap_or(0));
         let has_faults = conditions.faults.is_some();
-        // With `--voters`, the variant label has both numbers, unless some of the failed nodes were not voters.
+        // With `--voters`, the variant label already has the number of voters and of failed nodes. The suffix adds
+        // something only if some of the failed nodes were not voters, or if faults were scheduled.
         let is_in_label =
             conditions.voters_wanted.is_some() && least == conditions.down && !has_faults;
         if is_in_label {
@@ -353,7 +364,7 @@ impl Row {
     }
 }
 
-/// Pools a share or a cost per write: the result's `median` is the mean over `runs`, weighted by their writes.
+/// Pools a percentage, rate or cost per write: the result's `median` is the mean over `runs`, weighted by their writes.
 pub(in crate::lab) fn pooled<'a>(
     runs: impl IntoIterator<Item = &'a Run>,
     value: fn(&Run) -> Option<f64>,
@@ -370,8 +381,8 @@ pub(in crate::lab) fn split_by<T>(
     groups.into_iter().map(|group| (key(&group[0]), group)).collect()
 }
 
-/// Lists each caveat once, with the rows that it applies to. All saturation caveats are merged into that of the busiest
-/// row.
+/// Lists each caveat once, with the rows that it applies to. If several rows say that the measuring machine was
+/// saturated, only the caveat of the busiest row is shown, for all of them.
 pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
     let has_several_settings =
         rows.iter().any(|row| row.profile_and_size() != rows[0].profile_and_size());

@@ -149,7 +149,7 @@ impl Threshold {
         matches!(self.bound, Bound::TimesBaseline(_))
     }
 
-    /// Checks the condition for `now`, given the baseline's results for the same configuration.
+    /// Checks the condition for the `current` results, given the baseline's results for the same configuration.
     pub fn check(&self, now: &Summarised, baseline: Option<&Summarised>) -> Finding {
         let value = self.metric.of(now);
         // A missing time was not reached and counts as infinite, but any other missing value is unknown.
@@ -172,9 +172,11 @@ impl Threshold {
         if self.operator.holds_for(value, bound) { Finding::Crossed } else { Finding::Kept }
     }
 
-    /// Returns the rows to check, with their indexes. If there are user programs, Quorumor's rows are only a reference
-    /// and are skipped. But a program gets no keys or values, so `conflicts` and `bytes_per_write` are still checked on
-    /// all rows.
+    /// Returns the rows to check, with their indexes.
+    ///
+    /// Some rows may measure a user's own program in place of Quorumor. Quorumor's rows are then only a reference, and
+    /// are skipped. The exceptions are `conflicts` and `bytes_per_write`, which are checked on all rows, because such a
+    /// program gets no keys or values.
     pub(in crate::lab) fn rows_to_check<'a>(
         &self,
         rows: &'a [Row],

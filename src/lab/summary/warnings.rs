@@ -2,6 +2,10 @@
 //! and results that are artefacts of the measurement.
 //!
 //! The table, the HTML page and the JSON all show these sentences.
+//!
+//! Instead of Quorumor's nodes, `compare` can also measure an *external store* or a *user's program* (`--program`). It
+//! polls those to learn when a write has arrived. A run with a `joiner` measures how long one node takes to catch up
+//! after the load.
 
 use crate::lab::format::short;
 use crate::lab::plan::config::CompareConfig;
@@ -25,7 +29,7 @@ pub(in crate::lab) const FEW_WRITES: &str = "p99 is only its slowest write";
 const WRONG_DELAY: &str = "The emulated delay is off";
 
 /// The highest acceptable use of a shared medium such as Wi-Fi. The figure counts only the bytes of messages. Packet
-/// headers, acknowledgements and bursts come on top, so the medium's queue already fills at this share.
+/// headers, acknowledgements and bursts come on top, so the medium's queue already fills at this percentage.
 const MEDIUM_PERCENT_MAX: f64 = 60.0;
 
 /// The highest acceptable p99 of the time between two polls of a user's program. A program that answers later has a
@@ -35,7 +39,7 @@ const RESOLUTION_MS_MAX: f64 = 250.0;
 /// Polling is too coarse if fewer than this many polls fit into the median convergence time.
 const POLLS_PER_CONVERGENCE_MIN: f64 = 4.0;
 
-/// A burst is assumed to have this many times as many writes in flight as the average.
+/// `lacks_connections` assumes that a burst has this many times as many writes in flight as the average.
 const BURST_FACTOR: f64 = 3.0;
 
 /// Describes the unacknowledged, unfinished and lost writes of a row, and its verdict unless that is ok. Returns `None`
@@ -64,7 +68,7 @@ pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
 }
 
 /// Returns a caveat with the evidence that the measuring machine was the limit, if it was. `run` is the row's first
-/// run, and the other arguments cover all its runs.
+/// run, and the other arguments summarize all its runs.
 pub(in crate::lab) fn saturation(
     run: &Run,
     summary: &Summarised,
@@ -85,7 +89,8 @@ pub(in crate::lab) fn saturation(
             .map(|it| {
                 format!("the program's reads were {} ms apart (p99), unless it blocks", short(it))
             }),
-        // Writes that waited for a connection to an external store say nothing about this machine.
+        // Late writes suggest a busy machine, unless they were late because they waited for a connection to an external
+        // store.
         issue_lag_sign(summary).filter(|_| !lacks_connections(run, summary)),
     ];
     let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
@@ -94,8 +99,8 @@ pub(in crate::lab) fn saturation(
     (!measures_catch_up).then(|| format!("{SATURATED}: {signs}; the times are too high"))
 }
 
-/// Returns the caveats that follow from how a row was measured. `run` is its first run, and `swept` lists the numeric
-/// parameters that the rows' labels name.
+/// Returns the caveats that follow from how a row was measured. `run` is its first run. `swept` lists the numeric
+/// parameters, such as the fan-out, that appear in the rows' labels.
 pub(in crate::lab) fn of_method(
     run: &Run,
     summary: &Summarised,
@@ -130,8 +135,9 @@ fn issue_lag_sign(summary: &Summarised) -> Option<String> {
     Some(format!("writes were issued {} ms late (p99)", short(lag)))
 }
 
-/// Whether an external store replies so slowly that a burst of writes finds no free connection. The load has at least
-/// `WRITERS_MIN` connections.
+/// Whether an external store replies so slowly that a burst of writes may find no free connection. The writes in flight
+/// are estimated as the rate times the p99 latency, and compared with `WRITERS_MIN`, the fewest connections that
+/// `compare` opens.
 fn lacks_connections(run: &Run, summary: &Summarised) -> bool {
     let in_flight = summary.ack_ms.p99.max.map(|ms| run.result.rate * ms / 1e3);
     run.detail.conditions.store.is_some() && in_flight > Some(WRITERS_MIN as f64 / BURST_FACTOR)
@@ -156,7 +162,8 @@ fn full_medium(run: &Run) -> Option<String> {
     ))
 }
 
-/// Returns a caveat if the nodes used a lower fan-out than the one that the user chose.
+/// Returns a caveat if the nodes used a lower fan-out than the one that the user chose. The default fan-out counts as
+/// chosen only if the rows compare fan-outs, or in the `classic` model of synchronous rounds.
 fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
     let fanout = run.result.fanout;
     let depends_on_fanout = Swept::Fanout.value(run).is_some();
@@ -165,7 +172,8 @@ fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
     if !(depends_on_fanout && is_chosen) {
         return None;
     }
-    // Hubs are the peers that relay a push when the writer cannot reach all peers directly.
+    // A writer that has more peers than the fan-out pushes to a few of them, the hubs, which relay the push to the
+    // others.
     let (peers, hubs) = (replicas(run).saturating_sub(1), Peers::hubs(replicas(run), fanout));
     if fanout > peers {
         return Some(format!("the fan-out acts as {peers}, the number of peers"));

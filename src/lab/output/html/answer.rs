@@ -253,7 +253,8 @@ fn measured_and_calculated_figure(
 
 /// Plots the write latency over the course of each row's first run, and shades the periods in which a node is down.
 fn latency_timeline(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
-    // For each time slot: its time, and its longest write latency, or `None` if a write got no acknowledgement.
+    // A run is divided into time slots. Returns each slot's time and its longest write latency, or `None` if a write
+    // got no acknowledgement.
     let slots = |row: &&Row| {
         row.runs[0].detail.plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default()
     };

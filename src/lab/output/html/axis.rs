@@ -33,7 +33,7 @@ impl Axis {
     /// Creates a linear axis from 0 to a little above `max`.
     pub(super) fn linear(title: &'static str, max: f64) -> Self {
         let max = max.clamp(10.0 * SMALLEST, LARGEST);
-        // The step is the smallest of 1, 2, 5 or 10 times a power of ten that covers `max` in five steps.
+        // The step is the smallest of 1, 2, 5 or 10 times a power of ten that reaches `max` in five steps.
         let decade = 10f64.powf((max / 5.0).log10().floor());
         let step = [1.0, 2.0, 5.0].into_iter().find(|step| step * decade * 5.0 >= max);
         let step = step.unwrap_or(10.0) * decade;

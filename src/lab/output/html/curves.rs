@@ -1,7 +1,8 @@
 //! The HTML report's figures that compare configurations: latency distributions, stale reads, and convergence time
 //! against cluster size and traffic.
 //!
-//! A `Series` is the runs of one configuration (its `row`), with a label and a `Pen` (colour and marker). Each figure's
+//! A `Series` is the runs of one configuration (its `row`), with a label and a `Pen` (colour and marker). A write is
+//! *issued* when its client sends it. `HALF` is the size of a chart that fills half of the page's width. Each figure's
 //! function returns `None` if there is nothing to plot.
 
 use super::axis::Axis;
@@ -152,7 +153,7 @@ fn share_over_time(chart: &Chart, x: &'static str, y: &'static str) -> Option<St
 /// Adds a line with a few markers, staggered so that equal curves both stay visible.
 fn add_curve(chart: &mut Chart, pen: Pen, points: Vec<(f64, f64)>) {
     let step = (points.len() / 4).max(1);
-    // Each of the 7 colours starts its markers at another eighth of a step.
+    // There are 7 colours. Each shifts its markers by a different number of eighths of the spacing.
     let offset = step * (1 + pen.0 * 2 % 7) / 8;
     let markers = points.iter().copied().skip(offset).step_by(step).collect();
     chart.add(Mark::Line(pen), points);

@@ -69,7 +69,8 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
     let answers = sources.iter().flat_map(|source| {
         let Comparison { rows, question, .. } = source.comparison;
         let Findings { mut text, views } = Findings::of(rows, question.as_deref());
-        // Only the first view gets the answer in prose, because `take` leaves the text empty.
+        // A report's answer is one text and several *views*, each a chart or table. Only the first view gets the text,
+        // because `take` leaves it empty.
         views
             .into_iter()
             .map(move |view| Answer::new(source.tag, &view, &std::mem::take(&mut text), pen))

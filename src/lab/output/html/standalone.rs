@@ -50,6 +50,7 @@ pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, Strin
         );
         files.push((name, Sheet { command: printable(command), title, lines, body }.to_string()));
     };
+    // An `Answer` is the result of one named experiment (a *question*). Its `keys` are the legend of its figures.
     for answer in &page.answers {
         answer.figures.iter().for_each(|it| add(&answer.title, &answer.keys, Body::Figure(it)));
         let columns = answer.bars.first().map_or(0, |row| row.bars.len());

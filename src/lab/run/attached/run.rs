@@ -1,13 +1,14 @@
 //! Performs one run of `compare --attach`, on a cluster that is already running.
 //!
-//! The run has one or two *phases*. In a phase, each peer gets a schedule of operations (*steps*), executes it on its
-//! own clock, and records what it sees. The records are then collected, and converted to the clock of the
+//! The run has one or two *phases*. In a phase, each peer gets a schedule of reads and writes (each a `Step`), executes
+//! it on its own clock, and records what it sees. The records are then collected, and converted to the clock of the
 //! *coordinator*, the member through which this process reaches the peers.
 //!
 //! 1. The *load phase* issues the planned writes, and measures convergence and cost.
 //! 2. The *read phase*, if needed, writes fresh keys and reads them at other peers, to measure stale reads.
 //!
-//! Peers are identified by their numbers in the `Session`.
+//! Peers are identified by their numbers in the `Session`. The session writes only keys of its own, the *probe keys*,
+//! which are numbered too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -86,6 +87,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         let load =
             self.run_phase(&write_steps, self.point.config.value_bytes, &mut offsets).await?;
 
+        // A write has reached a peer when the peer has its dot. If the nodes are too old to report dots, it has reached
+        // the peer when the key has its stamp or a later one there.
         let reached_by =
             if self.session.reports_dots() { ReachedBy::Dot } else { ReachedBy::Stamp };
         let recorder = Recorder::with(reached_by, peers.len(), &plan);
@@ -98,7 +101,8 @@ impl<R: MemberRpc> Runner<'_, R> {
             final_states.clear();
         }
 
-        // Reads follow their write by up to twice the time in which 90 % of the writes reached all peers.
+        // Choose `read_window`, the longest delay between a write's acknowledgement and a read of it. It is twice the
+        // time in which 90 % of the load's writes reached all peers.
         let convergence_p90 = by_shard
             .clone()
             .unwrap_or_else(|| recorder.finish(&final_states))
@@ -108,7 +112,8 @@ impl<R: MemberRpc> Runner<'_, R> {
             .min(self.point.config.deadline);
         let (point, read_at) = (self.point, self.point.conditions.read_at);
         // Without `--read-at`, an unpartitioned cluster in eventual mode needs no read phase, because the arrival times
-        // already show which reads would be stale. A run in which the user makes a node fail never has one.
+        // already show which reads would be stale. Nor is there one if the experiment asks the user to make a node
+        // fail, which is what `failing_node_has_clients` means in an attached run.
         let needs_reads = (point.is_strong() || self.layout.is_some() || read_at.is_some())
             && !point.failing_node_has_clients;
         let (mut read_phase, mut read_phase_steps) = (Phase::default(), Vec::new());
@@ -142,7 +147,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         let observed =
             Observed { final_states, costs, peers, clock_error, reads, routes, copies, by_shard };
         let mut run = Run::new(&point, run, &recorder, observed);
-        // Before wire level 28, a node writes the same value again and again, and the report warns of that.
+        // Before wire level 28, a node writes the same value again and again. `equal_values` makes the report warn of
+        // that.
         run.detail.equal_values = self.session.level < LEVEL_28;
         if read_at.is_some() {
             self.record_read_latencies(&read_phase_steps, read_phase.costs, &mut run).await?;
@@ -150,7 +156,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         Ok(run)
     }
 
-    /// Plans the run's writes at the live peers. Also returns each write as a step, with the peer that issues it.
+    /// Plans the run's writes at the live peers. Also returns each write as a `Step`, with the peer that issues it.
     fn plan_writes(
         &self,
         live_peers: &[usize],
@@ -226,6 +232,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         costs: Costs,
         run: &mut Run,
     ) -> Result<(), AttachError> {
+        // `Waits` asks a peer for the latencies of its reads.
         let answers = self.session.request_all(|_| Command::Waits).await?;
         // The reads of a peer that has dropped out do not count.
         let issued =
@@ -299,9 +306,9 @@ impl<R: MemberRpc> Runner<'_, R> {
     /// Plans the read phase. It repeats the first `READ_KEYS` of the load's `writes` on fresh keys. Each is followed by
     /// reads, at peers other than the writer if any are eligible.
     ///
-    /// A reader cannot wait for the real acknowledgement, because a signal from the writer is no faster than the write.
-    /// So the write is expected to take as long as it did in the `load` phase, and each read is scheduled up to
-    /// `read_window` after that.
+    /// A read should begin shortly after its write is acknowledged. But the writer cannot signal that moment, because
+    /// the signal would reach the reader no sooner than the write does. So each write is assumed to take as long as it
+    /// did in the `load` phase, and its reads are scheduled up to `read_window` after that.
     fn plan_reads(
         &self,
         writes: &[(usize, Step)],
@@ -333,7 +340,7 @@ impl<R: MemberRpc> Runner<'_, R> {
             let (read_count, read_window) =
                 if read_at.is_some() { (1, write_latency) } else { (READS_PER_WRITE, read_window) };
             for _ in 0..read_count {
-                // Squaring favours short delays, where the share of stale reads changes fastest.
+                // Squaring favours short delays, where the fraction of stale reads changes fastest.
                 let delay = write_latency + read_window.mul_f64(rng.f64().powi(2));
                 let read = Step {
                     at: write.at + delay,
@@ -370,7 +377,8 @@ impl<R: MemberRpc> Runner<'_, R> {
             })
         };
         session.request_all(prepare).await?;
-        // An offset's error is half of a round trip. Start late enough for the command to reach the farthest peer.
+        // An offset's error is half of the round trip to that peer, so it also estimates the one-way delay. Start late
+        // enough for the command to reach the farthest peer.
         let longest_one_way =
             offsets.values().map(|offset| offset.error()).max().unwrap_or_default();
         let start = session.now() + START_MARGIN + 2 * longest_one_way;
@@ -393,8 +401,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         let offsets_before = std::mem::replace(offsets, session.measure_clock_offsets().await?);
         let clock_error =
             to_coordinator_times(&mut records, &mut arrivals, &offsets_before, offsets, start);
-        // `await_dots` counts the conflicts by key and stamp. If it did not run, count them by stamp alone. That can be
-        // too low, because stamps are not unique across shards.
+        // Count the writes that lost a conflict. `await_dots` has counted them by key and stamp, if it ran. Otherwise
+        // count them by stamp alone. That can be too low, because stamps are not unique across shards.
         let losers: BTreeSet<_> = records.values().flat_map(|it| &it.losers).collect();
         let conflicts = arrivals.conflicts.unwrap_or(losers.len()) as u64;
         let costs = Costs { messages, bytes, conflicts, seconds };
@@ -456,7 +464,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         Ok(Arrivals { writes, received, conflicts: Some(losers.len()) })
     }
 
-    /// Collects the dots and conflict losers of the phase's writes from all peers.
+    /// Asks all peers for the dots of the writes that they issued in this phase, and for the writes that they saw lose
+    /// a conflict.
     async fn collect_writes(&self) -> Result<Writes, AttachError> {
         let (mut all, peers) = (Writes::default(), self.session.live_peers());
         let outcomes =
@@ -470,8 +479,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         Ok(all)
     }
 
-    /// Sends a command to the peers, a few at a time, so that the coordinator's combined request and response stay
-    /// small enough. Each peer's part has up to `entries_per_peer` entries.
+    /// Sends a command to the peers, a few at a time. The coordinator relays their requests in one message, and their
+    /// responses in another, and both must stay small enough. Each peer's part has up to `entries_per_peer` entries.
     async fn request_in_batches(
         &self,
         peers: &[usize],
@@ -488,7 +497,8 @@ impl<R: MemberRpc> Runner<'_, R> {
 
     /// Fetches every live peer's records of a phase with this many `steps`.
     async fn collect_records(&self, steps: usize) -> Result<ByPeer<Records>, AttachError> {
-        // With a variation, peers also record each write's route, which doubles their records.
+        // If the phase overrides further settings (`variation`), peers also record from where each write came, which
+        // doubles their records.
         let entries_per_step = 1 + usize::from(self.variation.is_some());
         let (peers, entries_per_peer) = (
             self.session.live_peers(),

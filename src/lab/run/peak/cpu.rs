@@ -29,8 +29,8 @@ impl Reading {
 
     /// Returns the CPU time that the busiest thread of any node has used since `before`, or `None` if that is zero.
     ///
-    /// A node's threads that started or ended meanwhile count as one thread, because the node's watchdog replaces a
-    /// thread with a new one that continues its work.
+    /// A node's threads that started or ended meanwhile count as one thread, because `net::watchdog` moves a blocked
+    /// event loop to a new thread, which continues its work.
     pub(super) fn busiest_seconds(&self, before: &Self) -> Option<f64> {
         let mut busiest = 0;
         for ((total, threads), (total_before, threads_before)) in

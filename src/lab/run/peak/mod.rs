@@ -57,7 +57,8 @@ pub(crate) fn measure(setup: Setup, load: &Load, folder: &Path) -> Result<Run, S
     nodes.check_running().and(run)
 }
 
-/// Performs the run on nodes that have started.
+/// Performs the run on nodes that have started. `routes` says which nodes store each key, so that clients can send each
+/// request straight to a replica.
 fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Result<Run, String> {
     let addresses = nodes.redis_addresses();
     Client::connect(&addresses, 1)?.replay(load.preload_pipelines(routes).iter())?;
@@ -96,7 +97,8 @@ fn apply_load(
     let sequence = load.sequence(routes, setup.workload);
     let other_replicas = setup.layout.replicas - 1;
     let threads = CLIENT_THREADS.into_iter().find(|count| 2 * count <= cores()).unwrap_or(1);
-    // Round up so that each of a node's threads can get equally many, and divide them among the client threads.
+    // The connections from one client thread to each node. Their total is rounded up, so that each of a node's threads
+    // can get equally many.
     let connections = CONNECTIONS.next_multiple_of(setup.threads).div_ceil(threads);
     let clients = (0..threads).map(|_| Client::connect(nodes, connections));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;

@@ -24,7 +24,8 @@ const POLL_PAUSE: Duration = Duration::from_micros(400);
 /// What each value in the last reply adds to `POLL_PAUSE`, because a read returns all values.
 const POLL_PAUSE_PER_VALUE: Duration = Duration::from_nanos(600);
 
-/// About how many writes of a run get a *probe*: a read at another node as soon as the write is acknowledged.
+/// About how many writes of a run are followed by a read at another node, as soon as they are acknowledged. Those reads
+/// measure staleness.
 const PROBES: usize = 200;
 
 /// The shortest reply timeout. It applies if `--deadline` is shorter.
@@ -54,7 +55,7 @@ enum Purpose {
     Broadcast(usize),
     /// A read that finds out which writes the node has.
     Poll,
-    /// A read that is stale if it lacks this write.
+    /// A read that was sent when this write was acknowledged. It is stale if it lacks the write.
     Probe(usize),
 }
 

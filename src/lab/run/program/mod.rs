@@ -34,6 +34,7 @@ const LINE_BYTES_PER_WRITE: usize = 32;
 
 /// Performs run number `run`. Dropping the future kills the processes.
 pub(crate) async fn measure(program: &str, point: &Point, run: usize) -> Result<Run, String> {
+    // `configuration` has the cluster's size and network, and `config` the workload.
     let (nodes, config) = (point.configuration.nodes, &point.config);
     let mut processes = start_processes(program, nodes, config.writes)?;
     match Clients::run(point, run, Network::new(&mut processes, nodes, config.run_seed(run))).await
