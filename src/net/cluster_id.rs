@@ -1,15 +1,17 @@
 //! The *cluster ID check*: prevents a node from joining a cluster that its data directory does not belong to.
 //!
-//! A *cluster ID* is the discovery tag, a hash of the secret and the cluster name. A node's *original cluster ID* (the
-//! `home` fields) is the one under which its data was first stored. A node is *changed* if its configuration gives
-//! another ID, as when its directory is started with another cluster's secret. A changed node links only with peers
-//! that have the same original cluster ID or a member in common. The rule is permanent, so nodes that were reconfigured
-//! together link with each other and with no others. There are two exceptions: the check passes if either node runs
-//! with `--merge`, or is empty.
+//! A *cluster ID* is a hash of the secret and the cluster name, the same that discovery uses as its tag. A node's
+//! *original cluster ID* (in fields named `home`) is the one under which its data was first stored. If its
+//! configuration now gives another ID, the node counts as *changed*.
+//!
+//! There are two ways to become changed. An operator may start a directory from cluster X with cluster Y's secret by
+//! mistake, and then the data must not mix. Or the operator may give all of X a new secret, and then its nodes must
+//! still link. So a changed node links only with peers that have the same original cluster ID, or a member in common
+//! with it. That rule never expires. The check also passes if either node runs with `--merge`, or is empty.
 //!
 //! An *empty* node has no data, and started without knowing another member. It adopts the original cluster ID of the
-//! first peer that is not empty, and is then no longer empty itself. It can therefore join a cluster whose secret has
-//! changed, but cannot connect two clusters afterwards.
+//! first peer that is not empty, and is then no longer empty itself. So a new node can join X after X's secret has
+//! changed, but cannot then link with Y too and carry data between them.
 //!
 //! Both ends decide from the same two [`ClusterInfo`]s, which are appended to the hellos (the first messages on a
 //! connection). The check guards against mistakes, not against an attacker who holds the secret.
@@ -24,8 +26,8 @@ use super::{Net, Secret};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 
-/// The prefix of the refusal message, by which this refusal is recognized. It has no close code of its own, because
-/// release 0.2.0 prints the message only for a code that it knows.
+/// The text with which this check's refusal begins, and by which it is recognized. The refusal has no close code of its
+/// own, because release 0.2.0 prints the message only for a code that it knows.
 pub(super) const FOREIGN_DATA_PREFIX: &str = "foreign data directory";
 
 /// The maximum number of member ids in a `ClusterInfo`. Both ends send their lowest ids, so that two similar rosters
@@ -54,7 +56,7 @@ impl Membership {
 pub(super) struct ClusterIdCheck {
     /// This node's id.
     id: NodeId,
-    /// The configured cluster IDs, one per secret.
+    /// The cluster IDs that the configuration gives: one, or two if the node has a second secret.
     configured_ids: Vec<OriginalClusterId>,
     original_id: OriginalClusterId,
     is_empty: bool,
@@ -116,7 +118,8 @@ impl ClusterIdCheck {
     ) -> Result<(), CloseReason> {
         let (ours, theirs) = (self.cluster_info(), hello.cluster_info.clone().unwrap_or_default());
         let is_our_member = |id: &NodeId| *id == self.id || ours.members.contains(id);
-        // All clusters without a secret and with the same name have the same ID, so such a match proves nothing.
+        // All clusters that have no secret (`is_public`) and the same name have the same ID, so such a match proves
+        // nothing.
         let has_same_id = theirs.home == Some(self.original_id) && !self.original_id.is_public;
         let is_related = has_same_id || theirs.members.iter().chain([&peer]).any(is_our_member);
         let accepts_any_cluster = [&ours, &theirs].iter().any(|info| info.empty || info.merges);
@@ -152,8 +155,8 @@ impl ClusterIdCheck {
     }
 }
 
-/// The [`ClusterIdCheck`] of a running node. Handshakes consult it, and the server keeps its members and `is_empty` up
-/// to date.
+/// The [`ClusterIdCheck`] of a running node, behind a lock. Each new connection consults it, and the server keeps its
+/// members and `is_empty` up to date.
 pub(super) struct SharedClusterIdCheck {
     state: Mutex<ClusterIdCheck>,
     /// Set once `record_has_data` has updated `state`, so that later calls skip the lock.
@@ -232,8 +235,8 @@ impl Net {
     pub(super) fn check_cluster_id(&self, peer: NodeId, hello: &Hello) -> Result<(), CloseReason> {
         let id_changed = self.inner.cluster_check.check_and_adopt(self.name(), peer, hello)?;
         if id_changed {
-            // This node was empty, so the peers that it is linked to are empty too. Close those links, so that the
-            // peers adopt the new cluster ID in their next handshake.
+            // This node was empty until now, so all its linked peers were empty too. Close those links. When the peers
+            // reconnect, they adopt the new cluster ID from this node.
             for link in self.links() {
                 link.close(&CloseReason::new(
                     CloseCode::Replaced,

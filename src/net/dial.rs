@@ -2,9 +2,10 @@
 //! link is lost.
 //!
 //! A candidate may be a wrong address, a node that is down, this node itself, or a second address of a linked peer. One
-//! task per candidate dials it with exponential backoff. Jitter keeps two nodes that lost their link from colliding for
-//! ever. While the peer is linked, the task is idle unless its address could give a better link (`paths.rs`). The task
-//! ends when the address turns out to be this node, or when the table has removed the address.
+//! task per candidate dials it with exponential backoff. The backoff has jitter, so that two nodes that lost their link
+//! do not keep dialling each other at the same moment. While the peer is linked, the task is idle unless its address
+//! could give a better link (`paths.rs`). The task ends when the address turns out to be this node, or when the table
+//! has removed the address.
 //!
 //! Invariant: an isolated node reconnects without intervention. A *seed* (an address that the operator configured) is
 //! never abandoned, and the backoff stays short enough that a healed network is noticed within seconds.
@@ -32,8 +33,8 @@ use super::wait::{cancel_on, until};
 use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
 
-/// The timeout from the first packet to the end of the TLS handshake. A new attempt detects a healed network sooner
-/// than QUIC's retransmissions, whose interval doubles.
+/// The timeout from the first packet to the end of the TLS handshake. It is short because QUIC doubles the interval
+/// between its retransmissions, so a new attempt notices sooner that the network works again.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The initial backoff after a failed attempt. It doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -57,11 +58,12 @@ impl DialBackoff {
         Self { current: BACKOFF_MIN }
     }
 
-    /// Returns how long an unanswered attempt stays open beyond [`CONNECT_TIMEOUT`], in case the link is just slow.
+    /// Returns how long an unanswered attempt keeps waiting beyond `CONNECT_TIMEOUT`, in case the link is just slow.
     ///
-    /// While the backoff is still growing, this is the shortest pause that jitter could choose after the attempt. The
-    /// time is deducted from that pause, so it does not delay the next attempt. Once the backoff is at its maximum, the
-    /// attempt instead gets enough time for the slowest supported link.
+    /// The task would pause after a failed attempt anyway, so it can let the attempt run during that pause instead.
+    /// While the backoff is still growing, the result is therefore the shortest pause that jitter could choose.
+    /// `dial_once` deducts it from the pause, so the next attempt is not delayed. Once the backoff is at its maximum,
+    /// the attempt gets enough time for the slowest supported link.
     fn extra_timeout(&self) -> Duration {
         if self.current < BACKOFF_MAX {
             self.current.mul_f64(JITTER_FACTOR_MIN)
@@ -93,6 +95,7 @@ struct DialTask<'a> {
     members_only: bool,
     /// The peer that was last found at the address.
     known_peer: Option<NodeId>,
+    /// Whether the current link to the peer came from this task's own attempt.
     dialled_current_link: bool,
     backoff: DialBackoff,
 }
@@ -115,11 +118,11 @@ impl<'a> DialTask<'a> {
     async fn run(&mut self) {
         let (net, address) = (self.net, self.address);
         while self.owns_candidate() {
-            // An incoming link from this address also confirms the candidate.
+            // The peer may have dialled this node from the address, which also shows who is there.
             self.known_peer = self.known_peer.or_else(|| net.peer_linked_at(address));
             if self.current_link().is_some() {
-                // Confirming restarts the address's lifetime in the table. It is repeated after the wait, so that the
-                // lifetime counts from the loss of the link.
+                // The table forgets some addresses if no peer has been confirmed there for a while. Confirm this one
+                // now, and again after the wait, so that this time counts from the loss of the link.
                 self.confirm_peer();
                 let linked_since = net.now();
                 let should_replace = self.wait_while_linked().await;
@@ -161,7 +164,7 @@ impl<'a> DialTask<'a> {
     async fn dial_once(&mut self) -> ControlFlow<()> {
         let (net, address) = (self.net, self.address);
         let mut healed = pin!(net.wait_for_heal(address));
-        // An unanswered attempt stays open during the backoff that follows it, because the link may just be slow.
+        // If the attempt gets no answer, it keeps waiting during the backoff that follows it; see `extra_timeout`.
         let (began, extra_timeout) = (net.now(), self.backoff.extra_timeout());
         let Some(outcome) =
             net.connect(address, self.members_only, extra_timeout, healed.as_mut()).await
@@ -211,9 +214,11 @@ impl<'a> DialTask<'a> {
         ControlFlow::Continue(())
     }
 
-    /// Waits while the candidate's peer is linked, and then returns false. Returns true as soon as a direct link at
-    /// this address should replace the current link. That requires the current link to use a relay or another address,
-    /// and either to have stalled or to be clearly worse than this path (`paths.rs`).
+    /// Waits while the candidate's peer is linked, and then returns false.
+    ///
+    /// Returns true earlier if the task should dial this address to replace the current link. That can happen only if
+    /// the link uses a relay or another address. The link must then have stalled, or probe packets must have shown that
+    /// this address is clearly better (`paths.rs`).
     async fn wait_while_linked(&self) -> bool {
         let (net, address) = (self.net, self.address);
         let current_link = || self.current_link().filter(|_| self.owns_candidate());
@@ -280,9 +285,11 @@ impl Net {
         DialTask::new(&self, address, task_id).run().await;
     }
 
-    /// Reports an unanswered dial to the operator if a node is expected at `address`: the address is a seed that never
-    /// linked, or a node was recently reported to run there. Otherwise, a peer that was once found there is taken to be
-    /// down, and is reported only if this machine refuses to send to it.
+    /// Tells the operator about an unanswered dial, if it suggests a problem with the network or the settings.
+    ///
+    /// That is so if a node is expected at `address`: the address is a seed that has never linked, or a node was
+    /// recently reported to run there. Otherwise the peer that was once found there is probably just down. It is then
+    /// reported only if this machine itself refuses to send to it, as macOS does without its Local Network permission.
     fn report_unanswered(&self, address: SocketAddr, known_peer: Option<NodeId>) {
         let expected_node = self.inner.candidates.lock().expected_node(address, self.now());
         let is_expected =
@@ -337,7 +344,8 @@ impl Net {
                 return Some(ConnectOutcome::Lost(error.to_string()));
             }
         };
-        // A slow link gets extra time for two round trips. Only emulated latency is known before connecting.
+        // On a slow link, allow extra time (`slack`) for each of two round trips. Before a connection exists, only an
+        // emulated latency is known.
         let timeout =
             CONNECT_TIMEOUT + extra_timeout + 2 * slack::of(self.emulated_round_trip(address));
         let connected = cancel_on(healed, cancel_on(self.pause(timeout), connecting)).await?;

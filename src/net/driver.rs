@@ -1,8 +1,8 @@
 //! The QUIC thread: a small event loop for the sockets, timers and async tasks of all nodes in this process.
 //!
-//! The general executor, on async-io, is too slow for this. With it, one packet takes six waits of the reactor, each of
-//! which sets a timer and reads a notification. It also takes two hand-offs to async-io's own thread, which takes over
-//! the sockets whenever the executor has waited for 0.5 ms.
+//! The general executor, on async-io, is too slow for this. With it, handling one packet makes async-io's reactor wait
+//! six times, and each wait sets a timer and reads a notification. The packet also causes two hand-offs to async-io's
+//! own thread, which takes over the sockets whenever the executor has waited for 0.5 ms.
 //!
 //! Here one iteration polls the sockets once, and then runs the ready tasks until none is left, for at most
 //! `PASSES_MAX` passes. Waking a task from this thread costs no system call. Waking it from another thread costs one,
@@ -16,8 +16,8 @@
 //! - Only this thread runs a task, unless the task is marked *portable*, which lets any thread run it inline. A task
 //!   never runs on two threads at once, and each poll must be short.
 //! - Work of unknown length, such as handling a peer's message under a shard's lock, is a *job*. Jobs run between
-//!   tasks, so a job never starts while its thread holds a link's lock. If a job takes long, `watchdog.rs` can
-//!   therefore move the event loop to a new thread, which the job will not block.
+//!   tasks, so a job never starts while its thread holds a link's lock. If a job takes long, `watchdog.rs` moves the
+//!   event loop to a new thread. The job holds no lock that the new loop needs, so it cannot block that loop.
 //! - No wake-up is lost between the last check for work and parking. This thread sets `is_parked` and then checks the
 //!   queues, while a waking thread fills a queue and then checks `is_parked`, in one total order (`SeqCst`).
 //! - A panic ends only the task that panicked.
@@ -114,8 +114,8 @@ impl Cork {
 impl Drop for Cork {
     fn drop(&mut self) {
         let remaining = CORKS.get() - 1;
-        // Run the tasks while the cork still counts. A task that wakes another then only queues it for this loop,
-        // instead of waking the QUIC thread.
+        // Run the tasks before decrementing `CORKS`. If one of them wakes another task, that is then only queued for
+        // `run_inline`, and does not wake the QUIC thread.
         if remaining == 0
             && HAS_ENQUEUED.get()
             && let Ok(driver) = driver()

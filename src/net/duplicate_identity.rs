@@ -6,10 +6,11 @@
 //! then tells the layers above to shut it down, by the event [`NetEvent::GivesWay`](super::NetEvent). Every node tries
 //! to link to every other, so one common peer is enough to detect a duplicate quickly.
 //!
-//! Invariant: a node that has crashed and restarted is never treated as a duplicate, although a peer may still have the
-//! link to its previous *run* (the process from one start to its end). The peer therefore probes both connections, and
-//! decides only if each answers twice. Once would not be enough, because a dead node's last packets may arrive late and
-//! pass for an answer. If the old link does not answer, the new one replaces it as usual.
+//! Invariant: a node that has crashed and restarted is never treated as a duplicate. A peer may still have the link to
+//! its previous *run* (the process from one start to its end), and then sees two connections with one key. The peer
+//! therefore probes both, and treats them as duplicates only if each answers twice. Once would not be enough, because a
+//! dead node's last packets may arrive late and pass for an answer. If the old link does not answer, the new one
+//! replaces it as usual.
 //!
 //! If the two nodes started within `UPTIME_TOLERANCE` of each other, their random run ids decide instead, because each
 //! peer measures uptimes slightly differently and all must reach the same decision.

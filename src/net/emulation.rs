@@ -140,7 +140,7 @@ impl Emulation {
         Self(Arc::new(Shared { profile, created: Instant::now(), state: Mutex::new(state) }))
     }
 
-    /// Makes this node share the bottlenecks of `other`, another node's emulation, if that is given.
+    /// Makes this node use the same shared medium and downlinks as `other`, another node's emulation, if that is given.
     pub(crate) fn sharing_medium_with(self, other: Option<&Self>) -> Self {
         if let Some(medium) = other.map(|it| it.0.state.lock().medium.clone()) {
             self.0.state.lock().medium = medium;

@@ -210,7 +210,7 @@ impl Faults {
     }
 }
 
-/// Splits a batch into its packets and leaves out those that `fault` drops.
+/// Splits a buffer of coalesced packets (GSO or GRO) into single ones, and leaves out those that `fault` drops.
 fn surviving_packets(
     fault: LinkFault,
     batch: &[u8],

@@ -6,15 +6,17 @@
 //! queued frames in batches. The task that reads a stream passes each frame directly to the *handler*, the callback of
 //! the layers above.
 //!
-//! A link is *direct*, or *relayed* through other members (`relay.rs`). Its *sideband* consists of authenticated UDP
-//! packets that bypass QUIC (`sideband.rs`).
+//! A link is *direct*, or *relayed* through other members (`relay.rs`). Beside QUIC, the two nodes also exchange
+//! authenticated UDP packets, called the link's *sideband* (`sideband.rs`). It carries the packets that one node relays
+//! for others, and echo requests that test a path.
 //!
 //! Invariants:
 //! - For each link the handler receives `Up` once, then frames, then `Down` once, in this order and never concurrently
 //!   ([`LinkPhase`]).
 //! - A full queue refuses the newest frame. A slow peer blocks only its own writer tasks.
-//! - One-byte datagrams are probes that only elicit an acknowledgement (`outage.rs`), or announcements of a fault's
-//!   delay (`announcement.rs`). Longer ones are frames, or packet counts (`loss.rs`).
+//! - A QUIC datagram of one byte never reaches the handler. It either only makes the peer acknowledge it, to revive a
+//!   silent link (`outage.rs`), or announces the latency that an injected fault adds (`announcement.rs`). A longer
+//!   datagram is a frame, or a count of packets by which the two ends measure loss (`loss.rs`).
 //! - A peer's input is bounded before it is buffered: each frame by its size limit, and all incomplete frames together
 //!   by [`Limits::receive_bytes_max`](super::Limits).
 
@@ -51,8 +53,8 @@ use crate::protocol::model::estimate::Reading;
 use crate::protocol::model::level::{LEVEL_23, LEVEL_24, LEVEL_29};
 use crate::protocol::transfer::PIECE_STREAM;
 
-/// The maximum number of a link's exchanges that are being written or are waiting for a stream. It is a few times what
-/// a healthy peer needs, and bounds the number of writer tasks if a peer never reads.
+/// The most writer tasks of a link's exchanges, whether they are writing or still wait for a stream. It is a few times
+/// what a healthy peer needs, and is reached if a peer never reads.
 const WRITERS_MAX: usize = 4 * EXCHANGES_MAX;
 
 /// The size limit of one batch of frames. A larger batch gains nothing, and only delays its first frame.
@@ -79,8 +81,8 @@ const TALK_EXCHANGE: u64 = u64::MAX;
 /// The id of the exchange that carries the messages of `relay.rs`, from wire level 23. The server uses the two ids
 /// between this and `URGENT_EXCHANGE`.
 const RELAY_EXCHANGE: u64 = URGENT_EXCHANGE - 3;
-/// The queue capacity of the relay exchange: 80 ms at 50 Mbit/s. Relayed connections treat a dropped packet as
-/// congestion.
+/// The queue capacity of the relay exchange: 80 ms at 50 Mbit/s. A full queue drops packets, which the relayed QUIC
+/// connections take as congestion, and slow down.
 const RELAY_QUEUE_BYTES_MAX: usize = 512 << 10;
 
 /// The exchanges whose streams open with the link and never time out. Opening one later could have to wait until bulk
@@ -106,13 +108,13 @@ pub(super) struct Link {
     pub(super) address: SocketAddr,
     /// The route through a relay; `None` for a direct link.
     pub(super) route: Option<RelayRoute>,
-    /// The connection's remote and local address, as the socket reports them.
+    /// The connection's remote and local address, as the socket reports them. Sideband packets use the same two.
     pub(super) sideband_addresses: Addresses,
     /// The keys that authenticate sideband packets; `None` below wire level 24.
     sideband_keys: Option<Keys>,
-    /// The sideband probes that await their echo.
+    /// The echo requests that were sent in the sideband and await their reply.
     pub(super) probes: Probes,
-    /// Whether the sideband is blocked, so that relayed packets must fall back to a stream.
+    /// Whether the network blocks the sideband, so that relayed packets must use the relay exchange instead.
     pub(super) fallback: Fallback,
     socket: Weak<Socket>,
     handler: Handler,
@@ -132,16 +134,17 @@ pub(super) struct Link {
     frames_received: AtomicU64,
     /// When something was last read from the peer, in nanoseconds since the link came up.
     last_received_nanos: AtomicU64,
-    /// Whether the link has stalled: the peer has not responded for more than a second plus two round trips.
+    /// Detects that the link has stalled: the peer has not responded for more than a second plus two round trips.
     pub(super) outage: Outage,
     /// The delays that injected faults at either end add to the round trip.
     pub(super) fault_delays: AnnouncedDelays,
+    /// The measurements of the connection's congestion controller.
     monitor: Arc<CongestionMonitor>,
     /// The connection's counters at the last `take_reading`: packets sent, packets lost, bytes sent, bytes received.
     last_counters: Mutex<[u64; 4]>,
     /// The packets that QUIC has declared lost, but that may only have been reordered.
     suspects: Mutex<Suspects>,
-    /// The server's estimate of the link's round trip, once it has supplied one.
+    /// The server's estimate of the link's round trip, once the server has supplied one.
     pub(super) round_trip_estimate: Mutex<Option<Duration>>,
 }
 
@@ -335,8 +338,9 @@ impl Link {
 
     /// Returns the traffic, loss and round-trip measurements since the last call.
     ///
-    /// From wire level 29, packets that QUIC declares lost are only suspects, and the peer is asked how many of them
-    /// are really missing (`loss.rs`). A later reading has the answer.
+    /// QUIC also declares a packet lost if it was merely reordered. From wire level 29, such packets are therefore
+    /// reported only as `suspect_packets`, and the peer is asked how many are really missing (`loss.rs`). A later call
+    /// reports its answer as `lost_share`, the fraction of the suspects that was lost.
     pub(super) fn take_reading(&self) -> Reading {
         let stats = self.connection.stats();
         let counters = [
@@ -358,7 +362,8 @@ impl Link {
         let lost_share = suspects.resolve();
         suspects.add(lost_packets);
         if !suspects.is_empty() {
-            // Exclude lost MTU probes, which occur on a healthy link too.
+            // Tell the peer how many packets it should have received. Leave out the lost packets of QUIC's MTU
+            // discovery, which occur on a healthy link too.
             let sent = stats.udp_tx.datagrams.saturating_sub(stats.path.lost_plpmtud_probes);
             self.send_datagram(PacketCount::Sent(sent.cast_signed()).encode());
         }
@@ -417,6 +422,7 @@ impl Link {
             log::debug!("no priority for pushes to {}: {error}", self.name);
         }
         reader.set_frame_bytes_max(net.limits().push_frame_bytes_max);
+        // An `unguarded` handle does not keep the node open, so these tasks do not prevent its shutdown.
         let (link, task_net) = (Arc::clone(self), net.unguarded());
         driver::spawn(async move {
             // The push stream lives as long as the link. A peer that finishes it is shutting down, and waits for this
@@ -439,7 +445,8 @@ impl Link {
         });
     }
 
-    /// Periodically announces to the peer the delay that a local fault adds to the round trip. Never returns.
+    /// If an injected fault at this node adds latency, keeps telling the peer how much it adds to the round trip, so
+    /// that the peer lengthens its timeouts. Never returns.
     async fn keep_announcing(&self, net: &Net) {
         let Some(faults) = &net.inner.faults else { return future::pending().await };
         loop {
@@ -468,7 +475,7 @@ impl Link {
         };
         let mut phase = self.phase.lock();
         if std::mem::replace(&mut *phase, LinkPhase::Down) == LinkPhase::Up {
-            // Log a refusal as a warning, because only the peer may have seen its cause.
+            // If the peer has refused this node, warn, because the cause may appear only in the peer's own log.
             let level = match connection_end.refused_reason() {
                 Some(_) => log::Level::Warn,
                 None => log::Level::Info,
@@ -539,7 +546,7 @@ impl Link {
             && self.connection.send_datagram(bytes).is_ok()
     }
 
-    /// Queues a frame within two limits: `all_bytes_max` for all exchanges together, and `bytes_max` for this one.
+    /// Queues a frame in the exchange `id`, within a limit for all exchanges together and one for this exchange.
     /// Neither limit applies while nothing is queued under it, so a single larger frame passes. Returns whether the
     /// frame was queued.
     fn enqueue_within_limits(
@@ -596,7 +603,8 @@ impl Link {
             Arc::clone(&link).write_exchange(id, &frames).await;
             link.writer_count.fetch_sub(1, Ordering::Relaxed);
         };
-        // A thread that sends an urgent frame may run its writer itself, without waking the QUIC thread.
+        // Any thread may run a *portable* task. So a thread that sends an urgent frame may run its writer itself,
+        // without waking the QUIC thread.
         match id {
             URGENT_EXCHANGE => driver::spawn_portable(Box::pin(writer)),
             _ => driver::spawn(writer),
@@ -878,7 +886,7 @@ struct PartialFrameGuard<'a> {
 }
 
 impl PartialFrameGuard<'_> {
-    /// Sets this stream's share to `bytes`. Fails if the link's total then exceeds `bytes_max`.
+    /// Sets the size of this stream's incomplete frame to `bytes`. Fails if the link's total then exceeds `bytes_max`.
     fn update(&mut self, bytes: usize, bytes_max: usize) -> Result<(), CloseReason> {
         self.link_total.fetch_add(bytes, Ordering::Relaxed);
         let total = self.link_total.fetch_sub(self.bytes, Ordering::Relaxed) - self.bytes;

@@ -2,8 +2,8 @@
 //!
 //! The log, `/status`, the dashboard and `quorumor doctor` all take their texts from here.
 //!
-//! If a peer refuses the connection, its reason is the cause. If it is silent, a *diagnosis* probes its address from
-//! separate UDP and TCP sockets, and derives the cause from the errors that they report.
+//! If a peer refuses the connection, its reason is the cause. If it is silent, `LinkFailure::diagnose` tries its
+//! address from separate UDP and TCP sockets, and derives the cause from the errors that they report.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -19,10 +19,10 @@ use super::cluster_id::FOREIGN_DATA_PREFIX;
 use super::socket::pause;
 use crate::system::advice::{LAN_DENIED_CAUSE, LAN_DENIED_REMEDY, is_lan_denial};
 
-/// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
+/// How long `LinkFailure::diagnose` waits for an ICMP error. Linux gives up on ARP after 3 seconds.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the TCP probe's result is held back. To TCP, a firewall's rejection looks like a missing host. The UDP
-/// probes recognize the rejection, and this delay lets their result come first.
+/// How long the result of the TCP attempt is delayed. To TCP, a firewall's rejection looks like a missing host. The UDP
+/// attempts recognize the rejection, and this delay lets their result come first.
 const TCP_RESULT_DELAY: Duration = Duration::from_secs(2);
 
 /// Why a peer is not linked, and the remedy. The cause may quote the peer, without control characters.

@@ -3,6 +3,10 @@
 //! The table is keyed by node id. Its lock is never held during a call of the *handler*, the callback of the layers
 //! above.
 //!
+//! Two nodes may dial each other at once, and both must keep the same connection. So the node with the smaller id
+//! decides. The other node sends its *hello*, the first message of a link, and admits the link when it gets a hello in
+//! reply.
+//!
 //! Invariants: there is at most one link per peer, and the handler receives `Down` for a link before `Up` for its
 //! replacement.
 
@@ -29,7 +33,7 @@ impl Net {
 
     /// Decides, on the node with the smaller id, whether to admit a link. Returns `false` if the existing link to that
     /// peer still works, and the new link's path is not clearly better. `peer_reports_link` is whether the peer's hello
-    /// (its handshake message) says that it has a link to this node.
+    /// says that it has a link to this node.
     pub(super) fn admit_unless_linked(
         &self,
         link: &Arc<Link>,
@@ -44,8 +48,9 @@ impl Net {
             let old_works =
                 is_alive && (peer_reports_link || hello_in_flight) && !old.outage.is_stalled();
             let is_other_path = old.address != link.address || old.relay() != link.relay();
-            // Hop counts can always be compared. Round trips are compared only if the paths differ and the old link is
-            // past its handshake. A link's first round trips measure the handshake's work more than its path.
+            // If the links differ in their hop counts, their costs can always be compared. Otherwise the round trips
+            // decide, but only if the paths differ and the old link is past its handshake. A link's first round trips
+            // measure the handshake's work more than its path.
             let is_comparable = old.hops() != link.hops() || (!hello_in_flight && is_other_path);
             if old_works && !(is_comparable && link.path_cost().beats(old.path_cost())) {
                 return Ok(false);

@@ -40,14 +40,15 @@ use crate::protocol::wire::level::Levels;
 const HANDSHAKES_MAX: usize = 256;
 /// With this many handshakes pending, new clients must validate their address with a QUIC retry.
 const HANDSHAKES_BEFORE_RETRY: usize = 128;
-/// The timeout of an incoming TLS handshake. It covers a retransmission and two round trips on the slowest supported
-/// link, whose latency this end may not know. QUIC's idle timeout ends a silent handshake sooner.
+/// The timeout of an incoming TLS handshake. This end may not know the link's latency yet, so it allows for a
+/// retransmission and two round trips on the slowest supported link. If the client goes silent, QUIC's idle timeout
+/// ends the handshake sooner.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The timeout for exchanging hellos after the TLS handshake. The rule "one link per pair" also uses it, as the longest
-/// time that a hello can be in flight.
+/// The timeout for exchanging hellos after the TLS handshake. It is thus also the longest time that a hello can be in
+/// flight, on which the rule "one link per pair" relies.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns [`HELLO_TIMEOUT`] for a link with this round trip. A slow link gets extra time (*slack*) for two round
+/// Returns [`HELLO_TIMEOUT`] for a link with this round trip. On a slow link it is extended, to allow for two round
 /// trips.
 pub(super) fn hello_timeout(round_trip: Duration) -> Duration {
     HELLO_TIMEOUT + 2 * slack::of(round_trip)
@@ -127,6 +128,7 @@ impl Net {
                 // This cannot fail, because `may_retry` returned true.
                 incoming.retry().ok();
             } else {
+                // An `unguarded` handle does not keep the node open.
                 let (net, handshakes) = (self.unguarded(), Arc::clone(&handshakes));
                 handshakes.fetch_add(1, Ordering::Relaxed);
                 driver::spawn(async move {
@@ -228,11 +230,11 @@ impl Net {
         }
     }
 
-    /// Records the peer's address in the table of injected faults, and returns the fault that applies to the
-    /// connection.
+    /// For fault injection, records which peer is at the connection's address. Returns the fault that is injected into
+    /// this connection, or `None` if faults cannot apply to it.
     fn register_with_faults(&self, connection: &Connection, peer: NodeId) -> Option<LinkFault> {
         let faults = self.inner.faults.as_ref()?;
-        // Faults apply only to the direct path. A relayed connection has a tunnel's alias as its address.
+        // Faults apply only to the direct path. A relayed connection is recognized by its made-up address, an alias.
         let is_direct = alias_of(connection.remote_address()).is_none();
         is_direct.then(|| faults.record_address(connection.remote_address(), peer))
     }
@@ -255,8 +257,9 @@ impl Net {
         self.resolve_duplicate_identity(&link).await?;
         let is_peer_empty = peer_hello.hello.cluster_info.as_ref().is_some_and(|info| info.empty);
         if is_peer_empty && was_empty && !self.is_empty() {
-            // An empty node (one without data or members) adopts a peer's cluster ID. This node has done so since it
-            // sent its hello. Reconnect, so that the empty peer sees that ID and adopts it too.
+            // A node is empty while it has no data and no members, and an empty node adopts its peer's cluster ID. Both
+            // hellos said "empty", but this node has joined a cluster since it sent its own. Reconnect, so that the
+            // peer gets a current hello and adopts that cluster's ID too.
             let reason = "joined a cluster; reconnecting";
             connection.close(CloseCode::Replaced.number(), reason.as_bytes());
             return Ok(ConnectOutcome::Lost(reason.to_owned()));
@@ -347,6 +350,7 @@ impl Net {
         error: &ConnectionError,
     ) -> ConnectOutcome {
         let connection_end = ConnectionEnd::of(error);
+        // If the peer says that an older process runs under this node's identity, this node must shut down.
         self.yield_if_duplicate(&connection_end);
         match (&connection_end, connection_end.refused_reason()) {
             (
@@ -375,7 +379,8 @@ impl Net {
         // `Busy` without a peer id means too many pending handshakes. That is transient, so it gets no entry in the
         // table of unlinked peers.
         let is_lasting = reason != RefusedReason::Busy || peer.is_some();
-        // Omit a duplicate's id, because the original node with that id may well be linked.
+        // `Clone` means that a second process runs under the identity of another node. That other node may well be
+        // linked, so do not list its id as unlinked.
         let peer = peer.filter(|_| reason != RefusedReason::Clone);
         let is_new_failure =
             is_lasting && self.inner.unlinked.record(address, peer, &failure, self.now());

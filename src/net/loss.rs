@@ -76,7 +76,7 @@ impl Suspects {
         self.missing = Some(missing);
     }
 
-    /// If the peer has answered, removes the suspects and returns the share of them that was lost.
+    /// If the peer has answered, removes the suspects and returns the fraction of them that was lost.
     pub(super) fn resolve(&mut self) -> Option<f32> {
         let missing = self.missing.take().filter(|_| !self.is_empty())?;
         let suspects = std::mem::take(&mut self.count);

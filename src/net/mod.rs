@@ -29,8 +29,8 @@
 //! - `duplicate_identity`: two nodes with the same key; `cluster_id`: rejects data directories of other clusters;
 //!   `quarantine`: peers that are banned for a time; `refusals`: counts refused connections.
 //! - `invitation`: hands the secret to a machine that knows a short code.
-//! - `link_failure`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake that does not
-//!   link.
+//! - `link_failure`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: tests whether a peer would
+//!   link, for `quorumor doctor`.
 //! - `candidates`: the table of addresses to dial; `dial`: dials and redials them; `discovery`: finds them on the LAN;
 //!   `outage` and `congestion`: let a link survive a network cut and resume as soon as it heals.
 //! - `relay`, `tunnels`: links through a third node; `paths`, `probes`: which path a link takes; `sideband`: the
@@ -155,7 +155,7 @@ struct Inner {
     /// The lowest wire level that a link may have. It only rises.
     level_min: AtomicU8,
     level_max: u8,
-    /// The shard layout, if the cluster is partitioned. Like the cluster name, a peer's must match.
+    /// The shard layout, if the cluster is partitioned. A peer must have the same layout, and the same cluster name.
     layout: Option<Layout>,
     /// The opaque data that the layers above add to this node's hello, its handshake message.
     hello_extra: Vec<u8>,
@@ -237,7 +237,8 @@ impl Net {
         handler: Handler,
     ) -> Result<Self, NetError> {
         let level_min = config.version;
-        // Without a data directory to go by, count as having data, so that the node never adopts a peer's cluster ID.
+        // A node without data adopts its peers' cluster ID (see `cluster_id`). There is no data directory to check
+        // here, so claim to have data, which keeps this node's own ID.
         let membership = Membership { has_data: true, ..Membership::default() };
         let policy =
             PeerPolicy { level_min, layout: None, second_secret, membership, merges: false };
@@ -409,6 +410,7 @@ impl Net {
     /// Like [`Self::addresses`], with the scope ids that dialling a link-local address needs.
     pub(crate) fn dialable_addresses(&self) -> Vec<(NodeId, SocketAddr)> {
         let address = |link: &Link| match link.route {
+            // A relayed link has a `route`. Its connection's remote address is made up, and cannot be dialled.
             Some(_) => link.address,
             None => dialable(link.connection.remote_address()),
         };

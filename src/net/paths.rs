@@ -57,8 +57,8 @@ impl PathCost {
 impl Net {
     /// Stores each link's estimated round trip, by which paths are compared.
     pub(crate) fn record_round_trips(&self, estimate: impl Fn(NodeId) -> Option<Duration>) {
-        // A link with injected latency keeps its old estimate. The fault is set per peer, so a link at another of the
-        // peer's addresses would be just as slow.
+        // Skip links with injected latency, so that it does not make them look worth replacing. A fault is set per
+        // peer, so a link at another of the peer's addresses would be just as slow.
         for link in self.links().iter().filter(|it| it.fault_delays.delay(self.now()).is_zero()) {
             let (could_be_beaten, round_trip) =
                 (link.path_cost().can_be_beaten(), estimate(link.peer));
@@ -75,8 +75,9 @@ impl Net {
         self.link(peer).is_some_and(|link| !link.outage.is_stalled())
     }
 
-    /// Gives a stalled link to `peer` a few probes' time to recover before a new connection replaces it, since the peer
-    /// may have just come back on all paths.
+    /// Waits briefly if the link to `peer` has stalled, before a new connection replaces it. The new connection may
+    /// only mean that an outage of all paths has just ended. The old link then recovers with its next probes, and can
+    /// stay.
     pub(super) async fn await_link_recovery(&self, peer: NodeId) {
         if let Some(link) = self.link(peer).filter(|link| link.outage.is_stalled()) {
             let pause = self.pause(3 * OUTAGE_POLL_INTERVAL + link.path_cost().round_trip);
@@ -143,8 +144,8 @@ impl Net {
             let Some(packet @ Packet { kind, node, body }) = Packet::parse(&bytes) else {
                 continue;
             };
-            // A relayed packet comes from a direct neighbour, and `node` is its far end. A probe or echo may come by
-            // any path, and `node` is its sender.
+            // `To` and `From` are relayed packets, on their way to or from `node`. They arrive from a direct neighbour.
+            // A probe or echo may come by any path, and `node` is its sender.
             let link = match kind {
                 Kind::To | Kind::From => self.direct_link_at(canonical(from.remote)),
                 Kind::Probe | Kind::Echo => self.link(node),

@@ -1,19 +1,27 @@
 //! Links members that reach each other only through others, as on Wi-Fi with client isolation.
 //!
 //! If A and C cannot reach each other but both are linked to B, then B acts as a *relay*: it forwards the packets of a
-//! QUIC connection between A and C. That connection is a *relayed link*, and the way through B is its *route*. The
-//! packets travel in B's links: in the *sideband* (UDP packets beside QUIC) where possible, and otherwise in a stream,
-//! the *relay exchange*.
+//! QUIC connection between A and C. That connection is a relayed link. The way from A through B to C is a *route*, and
+//! its hops are the direct links on that way, here 2.
 //!
-//! After its links have changed, a node queries its peers, one by one, for their peer lists. If a list has a node to
-//! which it has no link, it dials that node through the peer (`tunnels.rs`), after trying a new member's direct
-//! address. The layers above therefore see a full mesh on any connected network whose paths have at most `HOPS_MAX`
-//! hops. A link that has stalled (gone silent) counts as missing.
+//! The packets travel in B's links to A and C. Where possible they use a link's *sideband*: authenticated UDP packets
+//! beside QUIC. Otherwise they use its *relay exchange*, a QUIC stream that carries the `Frame`s of this file.
 //!
-//! A relayed link is replaced by a route that *beats* it: one with fewer hops, or with a much shorter round trip
-//! (`paths.rs`). To find one, a node probes the routes through other relays, which needs wire level 25. A route's round
-//! trip is at least that to its relay, so a route is probed only if it would win with that round trip. No probes are
-//! sent if there is only one relay, or all relays are about equally far.
+//! # Finding a route
+//!
+//! After its links have changed, A asks its peers, one by one, for their peer lists. If B's list has C, and A has no
+//! link to C, then A dials C through B (`tunnels.rs`). If C is a new member, A first tries C's direct address. A link
+//! that has stalled (gone silent) counts as missing. The layers above therefore see a full mesh on any connected
+//! network whose paths have at most `HOPS_MAX` hops.
+//!
+//! # Changing to a better route
+//!
+//! A relayed link is replaced if another route *beats* it: that route has fewer hops, or as many and a much shorter
+//! round trip (`paths.rs`). To measure a route, A sends small probe packets along it, which C echoes. That needs wire
+//! level 25.
+//!
+//! A route through D cannot be faster than A's link to D. So A probes that route only if it would beat the current link
+//! with the round trip to D. If there is only one relay, or all relays are about equally far, no probes are sent.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -51,8 +59,9 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 const HOPS_MAX: u8 = 8;
 /// The limit on concurrent dial attempts, and separately on concurrent route comparisons: enough for a classroom.
 const CONCURRENT_TASKS_MAX: usize = 64;
-/// How many series of probes a route gets each time that its relay's peer list offers it. There are several, because
-/// probing then resumes only with the relay's next list, and that query waits behind those of all other peers.
+/// How many series of probes a route gets each time that it appears in its relay's peer list. One slow probe ends a
+/// series. After the last series, the route has to wait for the relay's next list, and that query is queued behind
+/// those for all other peers.
 const PROBE_SERIES_PER_PEER_LIST: usize = 3;
 /// A sum of ids that matches no node's, which forces an answer to a `Frame::Ask`.
 const FORCE_ANSWER_SUM: u128 = 0;
@@ -82,7 +91,8 @@ pub(super) struct Relays {
     query_queue: Mutex<VecDeque<NodeId>>,
     /// The nodes that are being dialled, each with its route's hop count.
     attempts: Mutex<BTreeSet<(NodeId, u8)>>,
-    /// The routes that are being probed, as (linked node, relay). They do not count against the limit on attempts.
+    /// The routes that are being probed to replace an existing link, as (that link's peer, relay). They do not count
+    /// against the limit on attempts.
     comparisons: Mutex<BTreeSet<(NodeId, NodeId)>>,
     /// The peers whose relayed link recently closed because the link to its relay ended, and when. They are redialled
     /// sooner than new members.
@@ -181,7 +191,7 @@ impl Net {
     }
 
     /// Delivers a packet that `relay` forwarded from `sender` in its sideband. The packet is dropped unless a tunnel
-    /// for that route is already open.
+    /// for that route is already open; see `open_tunnel`.
     pub(super) fn deliver_relayed(&self, relay: &Arc<Link>, sender: NodeId, packet: &[u8]) {
         let (tunnels, carrier) = (&self.inner.tunnels, Arc::<Link>::downgrade(relay) as _);
         if let Some(route) = tunnels.route_via(&carrier, sender) {
@@ -212,8 +222,8 @@ impl Net {
         }
     }
 
-    /// Queries one queued peer per interval for its peer list, until the node closes. All peers are queued whenever the
-    /// set of links has changed, and a relay goes first when it becomes promising.
+    /// Asks one queued peer per interval for its peer list, until the node closes. All peers are queued whenever the
+    /// set of links has changed. A peer goes to the front of the queue when it becomes one of the `promising_relays`.
     async fn run_peer_queries(self) {
         let mut promising = BTreeSet::new();
         let (relays, mut previous_state) = (&self.inner.relays, (0, 0));
@@ -221,13 +231,15 @@ impl Net {
             let id_sum = self.sum_of_ids();
             let links_up_count = self.inner.links_up_count.load(Ordering::Relaxed);
             relays.recently_cut_off.lock().retain(|_, since| since.elapsed() < IDLE_TIMEOUT);
+            // The sum shows a change in the set of peers. The count also shows a new link to the same peer.
             let has_changed = previous_state != (id_sum, links_up_count);
             previous_state = (id_sum, links_up_count);
             for link in self.usable_relay_links() {
                 if has_changed {
                     relays.query_later(link.peer);
                 }
-                // Keep trying the direct path to a peer whose link is relayed.
+                // Keep trying the direct path to a peer whose link is relayed: `hint` adds an address to those that are
+                // dialled.
                 if link.route.is_some() {
                     self.hint(link.address);
                 }
@@ -241,9 +253,9 @@ impl Net {
 
     /// Asks the first reachable peer in the queue for its peer list, and queues it again if the query cannot be sent.
     ///
-    /// A peer answers only if its own sum of ids differs from the one sent, that is, if it has other peers. But routes
-    /// through the `promising` relays are compared only when their lists arrive, so those relays are sent
-    /// [`FORCE_ANSWER_SUM`].
+    /// A peer normally answers only if its own sum of ids differs from `id_sum`, that is, if it has other peers than
+    /// this node. A `promising` relay must answer in any case, because it is the arrival of its list that starts the
+    /// probing of routes through it. So it is sent [`FORCE_ANSWER_SUM`].
     fn query_one_peer(&self, id_sum: u128, promising: &BTreeSet<NodeId>) {
         let relays = &self.inner.relays;
         let mut queued = std::iter::from_fn(|| relays.query_queue.lock().pop_front());
@@ -255,7 +267,7 @@ impl Net {
         }
     }
 
-    /// Returns the *promising* relays: the peers through which a route could beat one of the relayed links.
+    /// Returns the peers that are near enough for a route through them to beat this node's worst relayed link.
     fn promising_relays(&self) -> BTreeSet<NodeId> {
         let relayed_links = self.usable_relay_links().filter(|link| can_change_relay(link));
         let worst_cost = relayed_links.map(|link| link.path_cost()).max();
@@ -266,8 +278,9 @@ impl Net {
             .collect()
     }
 
-    /// Probes `route` if it could beat `link`, and dials it if it does. As long as the route could win, its relay is
-    /// queried again, which repeats the comparison.
+    /// Probes `route`, a new way to the peer of `link`, and dials it if it beats `link`. A route that cannot win even
+    /// in the best case is not probed. Afterwards the relay is queried again, so the comparison repeats for as long as
+    /// the route could win.
     fn compare_route(&self, link: Arc<Link>, relay: &Arc<Link>, route: RelayRoute) {
         let (key, hops) = ((link.peer, relay.peer), route.to.hops);
         let is_other_relay = can_change_relay(&link) && link.relay() != Some(relay.peer);
@@ -298,11 +311,13 @@ impl Net {
     /// Whether `route` beats `link` in one of a few series of probes.
     async fn route_wins(&self, route: &RelayRoute, link: &Link) -> bool {
         if route.to.hops == link.hops() {
-            // Wait until the link is older than the handshake's timeout. Before that, `admit_unless_linked` does not
-            // compare round trips, and would refuse the new link.
+            // With equal hops, only the round trip can make the new link better. But `admit_unless_linked` does not
+            // compare round trips until the old link is older than the handshake's timeout, and would refuse the new
+            // link. So wait until then.
             self.pause(hello_timeout(link.round_trip()).saturating_sub(link.since.elapsed())).await;
         }
-        // Start at a random time. If all links moved at once, their handshakes would slow down each other's probes.
+        // Start at a random time. If all links changed their routes at once, their handshakes would slow down each
+        // other's probes.
         self.pause(PROBE_INTERVAL.mul_f64(fastrand::f64())).await;
         for _ in 0..PROBE_SERIES_PER_PEER_LIST {
             if self
@@ -329,8 +344,8 @@ impl Net {
         }
         let net = self.unguarded();
         driver::spawn(async move {
-            // A new member may still be setting up its direct links, so it gets one `HOP_PAUSE` more than a peer whose
-            // link has stalled or has just lost its relay.
+            // Wait one `HOP_PAUSE` per relay on the route. For a new member, that leaves time for a direct link to come
+            // up. A peer whose link has stalled or has just lost its relay is dialled one pause sooner.
             let is_new = !net.is_linked(node)
                 && !net.inner.relays.recently_cut_off.lock().contains_key(&node);
             let relay_count = u32::from(hops - 1);
@@ -353,8 +368,8 @@ impl Net {
                 break;
             }
             match self.dial_once_for_relay(address).await {
-                // Only a refusal through the relay counts. In this node's network, the direct address may belong to
-                // another node.
+                // Only a refusal through the relay counts. The direct address is the one that the relay sees, and in
+                // this node's network it may belong to another node.
                 Some(ConnectOutcome::Refused) if Some(address) == alias => return REFUSED_PAUSE,
                 Some(ConnectOutcome::AlreadyLinked(node)) if node == route.to.node => break,
                 _ => {}
@@ -365,12 +380,14 @@ impl Net {
 
     /// Makes one connection attempt that accepts any node, with the standard timeout.
     async fn dial_once_for_relay(&self, address: SocketAddr) -> Option<ConnectOutcome> {
+        // `connect` gives up early when `healed` completes, which here is never.
         let (members_only, extra_timeout, healed) =
             (false, Duration::ZERO, future::pending::<()>());
         self.connect(address, members_only, extra_timeout, healed).await
     }
 
-    /// Opens a tunnel for `route`, and returns its *alias*: the made-up address at which QUIC dials through it.
+    /// Opens a tunnel for `route`, and returns its address. That is a made-up address: the packets that QUIC sends to
+    /// it are diverted to the relay.
     fn open_tunnel(&self, route: &RelayRoute) -> Option<SocketAddr> {
         self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into())
     }
@@ -410,8 +427,10 @@ fn send_frame(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
 }
 
 /// Sends a relayed packet in the link's sideband if possible, and otherwise as `frame` in the relay exchange.
-/// Handshakes and probes (both have long headers) always use the exchange. Only its frames carry the sender's address
-/// and hops, which the receiver needs to build the route back.
+///
+/// Handshake packets and probes, which both have long headers, always use the exchange. They may be the first packets
+/// on a route, so the receiver must build the route back. For that it needs the sender's address and hop count, which
+/// only a `Frame::From` carries.
 fn send_packet(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
     let has_short_header = packet.body.first().is_some_and(|byte| *byte < LONG_HEADER_BIT);
     if should_use_sideband(link, packet.body.len()) && has_short_header {

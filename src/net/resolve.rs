@@ -27,6 +27,7 @@ impl Net {
         if let Ok(ip) = host.parse::<IpAddr>() {
             self.dial((ip, port).into());
         } else {
+            // `unguarded` is a handle that does not keep the node open.
             task::spawn(self.unguarded().keep_resolved(host.to_owned(), port));
         }
     }
@@ -81,7 +82,8 @@ impl Net {
         !seeds.is_empty() && seeds.iter().all(|seed| self.peer_linked_at(*seed).is_some())
     }
 
-    /// Changes a name's `seeds` to the addresses `found`, here and in the table of addresses to dial.
+    /// Changes a name's `seeds` to the addresses `found`, here and in the table of addresses to dial. Several names may
+    /// resolve to one address, so the table counts references, which `pin` adds and `unpin` removes.
     fn replace_seeds(&self, seeds: &mut BTreeSet<SocketAddr>, found: &BTreeSet<SocketAddr>) {
         for stale in &*seeds - found {
             let is_linked = self.peer_linked_at(stale).is_some();
@@ -96,7 +98,7 @@ impl Net {
             driver::spawn(self.unguarded().keep_dialled(added, task_id));
             seeds.insert(added);
         }
-        // Wake the idle dial tasks, so that those end whose address was removed or given to a new task.
+        // Wake the idle dial tasks. A task ends if its address has been removed, or now has a newer task.
         self.inner.links_changed.notify(usize::MAX);
     }
 }

@@ -18,7 +18,8 @@ pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The state that the event loop's thread shares with the watchdog's thread.
 #[derive(Default)]
 pub(super) struct Watchdog {
-    /// Counts the starts and ends of work, so it is odd while work is running. Each value is a *step*.
+    /// Incremented when work starts and when it ends, so it is odd while work is running. Each odd value identifies one
+    /// call of `run`.
     step_counter: AtomicU64,
     /// Whether the watchdog's thread is parked because there is no work to time.
     is_parked: AtomicBool,
@@ -57,16 +58,16 @@ impl Watchdog {
         }
     }
 
-    /// Marks the work that began at `work_step` as ended, and returns whether this call did so first. The working
-    /// thread and the watchdog race here: the working thread keeps the event loop if it wins, and is replaced
-    /// otherwise.
+    /// Marks as ended the work that set the counter to `count_at_start`, and returns whether this call did so first.
+    /// The working thread and the watchdog race here: the working thread keeps the event loop if it wins, and is
+    /// replaced otherwise.
     fn try_end_work(&self, work_step: u64) -> bool {
         self.step_counter
             .compare_exchange(work_step, work_step + 1, Ordering::SeqCst, Ordering::SeqCst)
             .is_ok()
     }
 
-    /// Parks the watchdog until work begins, unless some has begun since `step`.
+    /// Parks the watchdog until work begins, unless some has begun since the counter was `count`.
     fn park_until_work(&self, step: u64) {
         self.is_parked.store(true, Ordering::SeqCst);
         if self.step_counter.load(Ordering::SeqCst) == step {
