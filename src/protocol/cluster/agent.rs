@@ -1,12 +1,14 @@
 //! Reads the placement table for one node, and proposes that node's edits of the table.
 //!
-//! The node works in periodic *passes*. A pass reads the table ([`NodeAgent::begin`]), lets every replica edit a
-//! [`Draft`] ([`follow_table`](super::host::follow_table)), and ends with [`NodeAgent::propose`]. A proposal that loses
-//! its compare-and-set is not retried: the next pass derives a new one from the newer table.
+//! The node works in periodic *passes*. A pass reads the table ([`NodeAgent::begin`]), and copies it into a [`Draft`].
+//! Each of the node's replicas may then edit the draft ([`follow_table`](super::host::follow_table)). Finally
+//! [`NodeAgent::propose`] returns the edited table as a compare-and-set for the control shard. If another node's
+//! proposal commits first, this one is not retried: a later pass derives a new one from the newer table.
 //!
-//! The node's copy of the table may be out of date. A committed proposal is a *proof* that the copy was the latest at
-//! that moment. So before an action that a newer table might contradict, the node proposes the table even if nothing in
-//! it has changed.
+//! The node's copy of the table may be out of date, and some actions are unsafe on an old table. For example, a replica
+//! retires the members that the table does not list, but a newer table may have just added one of them. Before such an
+//! action, the node therefore proposes the table even if nothing in it has changed. If that compare-and-set commits, it
+//! is a *proof* that the node's copy was the latest at that moment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,7 +27,8 @@ use crate::protocol::shard::Shard;
 use crate::protocol::strong::mode::LEAVE_OUT_AFTER;
 use crate::protocol::wire::member::State;
 
-/// The minimum interval between passes. It applies while a request waits for a replica or is about to be hedged.
+/// The minimum interval between passes. It applies while a request waits for a replica to be found, or is about to be
+/// hedged, which means sent to a second replica.
 pub(crate) const PASS_INTERVAL_MIN: Duration = Duration::from_millis(5);
 
 /// The intervals between passes while a move or switch is in progress, and while none is.
@@ -39,8 +42,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// How long a *resting* node, one that shut down cleanly, keeps its replicas: long enough for a reboot.
 const REPLACE_RESTING_AFTER: Duration = Duration::from_secs(60);
 
-/// How long a node that joins a formed cluster counts as new. A new node may be only temporary, so the planner avoids
-/// giving new nodes a shard's majority.
+/// How long a node counts as new after it joins a cluster whose shards are already placed. A new node may be only
+/// temporary, so the planner avoids giving new nodes a majority of a shard's replicas.
 const NEWCOMER_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a committed proposal proves that the table is current.
@@ -65,14 +68,16 @@ pub(crate) struct Draft {
     pub(super) table: Table,
     /// The cluster's wire level.
     pub(super) level: u8,
-    /// The incarnation of the node's control replica.
+    /// The incarnation of the node's control replica, which goes into the tickets of routed writes.
     pub(super) incarnation: u64,
-    /// The most voters that a shard may require: the number of nodes that are up, but at least half the replica count
-    /// (rounded up), and at most the cluster's size.
+    /// A cap on the number of voters that a data shard needs in order to serve, so that it does not wait for nodes that
+    /// are down or do not exist. It is the number of nodes that are up, but at least half the replica count (rounded
+    /// up), and at most the number of nodes in the table.
     pub(super) voter_candidates: usize,
     /// The shards that lack a replica and have a live node that could take it.
     pub(super) repairable: BTreeSet<ShardId>,
-    /// The state of the replica that was reconciled last, for that shard's route.
+    /// Set by each replica as it visits the draft: its own state. `follow_table` then takes it out, and passes it to
+    /// that shard's route.
     pub(super) own_replica: Option<OwnReplica>,
     /// Whether a recent commit has proved that the table is the latest.
     is_current: bool,
@@ -85,6 +90,7 @@ pub(crate) struct Draft {
 pub(crate) struct NodeAgent {
     me: NodeId,
     layout: Layout,
+    /// The mode that this node was started with, by `--consistency`.
     consistency_flag: Option<Mode>,
     /// Whether this node has no data directory.
     is_volatile: bool,
@@ -94,6 +100,7 @@ pub(crate) struct NodeAgent {
     wall: WallTime,
     /// Where this node's Redis listener is bound.
     pub(crate) redis: Option<SocketAddr>,
+    /// The table as this node last read it.
     stored: Arc<StoredTable>,
     /// This node and its linked peers.
     up: BTreeSet<NodeId>,
@@ -103,6 +110,7 @@ pub(crate) struct NodeAgent {
     away: BTreeMap<NodeId, Time>,
     /// The unreachable members that shut down cleanly.
     resting: BTreeSet<NodeId>,
+    /// When the set of nodes in the table last changed.
     nodes_changed_at: Time,
     /// Whether a proposal awaits its result.
     is_proposing: bool,
@@ -197,8 +205,8 @@ impl NodeAgent {
         let away = self.stored.table.nodes.keys().filter(|node| !self.up.contains(node));
         self.away = away.map(|node| (*node, self.away.get(node).copied().unwrap_or(now))).collect();
         if control.is_superseded() {
-            // The cluster was recovered without this node. Use a table in which no shard is open, so that its replicas
-            // keep their data but serve no requests.
+            // The cluster was recovered without this node. Use a table in which every shard is marked as not yet in
+            // service (`is_open` is false), so that the node's replicas keep their data but serve no requests.
             let mut closed = StoredTable::default();
             closed.table.shards.resize(self.layout.shards(), Placement::default());
             let before = std::mem::replace(&mut self.stored, Arc::new(closed));
@@ -215,8 +223,8 @@ impl NodeAgent {
         true
     }
 
-    /// Returns the shards in which this node may start with an empty replica: it is joining, or the shard is new and
-    /// has no data yet.
+    /// Returns the shards for which this node may create an empty replica: it is joining the shard and will catch up,
+    /// or the shard is not in service yet (`is_open` is false) and so has no data.
     fn shards_to_create(&self) -> BTreeSet<ShardId> {
         let to_create =
             self.stored.table.placements().filter(|(_, placement)| match placement.role(self.me) {
@@ -229,9 +237,9 @@ impl NodeAgent {
 
     fn new_draft(&self, now: Time) -> Draft {
         let table = self.stored.table.clone();
-        // A proof of one table version also covers later versions, since those were the latest even more recently.
-        // Otherwise two nodes that both need a proof would never get one: each commit raises the version, and would
-        // invalidate the other node's proof.
+        // A proof also counts for later versions of the table, since those were the latest even more recently. If it
+        // counted only for its own version, two nodes that both need a proof could block each other forever: A commits
+        // version 5, B commits version 6 before A acts, A commits version 7 before B acts, and so on.
         let is_current = self.committed.is_some_and(|(version, proposed_at)| {
             version <= table.version && now.since(proposed_at) < PROOF_LIFETIME
         });
@@ -255,8 +263,9 @@ impl NodeAgent {
         }
     }
 
-    /// Adds this node's own edits to the draft, and returns a proposal if one is due. `held` lists the shards of which
-    /// the node has a replica. The caller reports the proposal's outcome with [`Self::on_proposal_result`].
+    /// Adds this node's own edits to the draft, and the planner's if this node runs it. Returns a proposal if one is
+    /// due. `own_shards` lists the shards of which the node has a replica. The caller reports the proposal's outcome
+    /// with [`Self::on_proposal_result`].
     pub(crate) fn propose(
         &mut self,
         now: Time,
@@ -294,7 +303,8 @@ impl NodeAgent {
         self.is_proposing.then(|| self.stored.replace(table))
     }
 
-    /// Records a committed proposal as a proof, or backs off after a lost one.
+    /// Records a committed proposal as a proof that the table is current. If the proposal did not commit, delays the
+    /// next one by a random time.
     pub(crate) fn on_proposal_result(
         &mut self,
         now: Time,
@@ -325,7 +335,8 @@ impl NodeAgent {
         away.map(|(node, _)| *node).collect()
     }
 
-    /// Registers this node in the table, and corrects the roles of replicas that it is assigned but does not hold.
+    /// Adds or updates this node's entry in the table. Also corrects its role in each shard for which the table lists a
+    /// replica here that does not exist.
     fn register(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
         planner::record_flag(table, self.me, self.consistency_flag, &self.resting);
         // Below wire level 23 the table cannot record that a node is new.

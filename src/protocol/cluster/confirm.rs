@@ -1,5 +1,5 @@
-//! Asks other replicas to confirm that they durably hold all writes that this replica held when the *check* began.
-//! Moves use it before a replica starts to serve or is deleted.
+//! Asks other replicas to confirm that they durably store all writes that this replica had at one moment. Such a
+//! request, with its resends and answers, is a *check*. A move runs one before a replica starts to serve or is deleted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,6 +49,7 @@ impl Confirmation {
 
     /// Returns whether `nodes` is not empty and all of them have confirmed. The first call for a placement `version`
     /// and set of `nodes` begins a check, which captures the version vector to confirm. Later calls resend the request.
+    /// `step` supplies this replica's shard and the current time.
     pub(super) fn poll(
         &mut self,
         step: &Step<'_>,

@@ -1,11 +1,11 @@
 //! Decides how a node hands over its replicas when it leaves a partitioned cluster or stops.
 //!
-//! The node marks itself as draining in the table, and the planner moves its replicas away. Once it holds none, it
-//! leaves the control shard. The mark is the only state, so a restart resumes the drain.
+//! To leave, the node marks itself as draining in the placement table, and the planner moves its replicas away. Once it
+//! has none, it leaves the control shard. The mark is the only state, so a restart resumes the drain.
 //!
-//! A node without a data directory loses its replicas when it stops, so it *evacuates* first. Unlike a full drain, an
-//! evacuation only waits until the node has handed over any shard's last copy, and the votes without which a shard
-//! would lose its quorum.
+//! A node without a data directory loses its replicas when it stops. If it has a shard's last copy, or a vote without
+//! which a shard would have no quorum, it therefore *evacuates* first. An evacuation starts a drain, but the node stops
+//! as soon as it has handed over those copies and votes.
 
 use super::overview::Overview;
 use super::table::{Placement, Role, Table};
@@ -49,7 +49,8 @@ pub(crate) fn is_drained(table: &Table, node: NodeId) -> bool {
         && table.shards.iter().all(|placement| placement.role(node).is_none())
 }
 
-/// Whether a stopping in-memory node holds a last copy or a needed vote, and the cluster is able to take over from it.
+/// Whether a stopping node without a data directory must evacuate. That is so if it has a last copy or a needed vote,
+/// and a handover is possible: another node is up, and the control shard has the quorum to change the table.
 /// `shards_needing_vote` lists the shards that have no quorum without this node.
 pub(crate) fn must_evacuate(overview: &Overview, shards_needing_vote: &[ShardId]) -> bool {
     let has_last_copy =
@@ -70,7 +71,9 @@ pub(crate) fn evacuate(
         return false;
     }
     mark_draining(table, me);
-    // To free a vote, leave at once without waiting for a replacement. A last copy must wait for the planner's move.
+    // Where a shard needs only this node's vote, and all its nodes are up, mark the replica as leaving now. It then
+    // hands over its vote without waiting for a replacement replica. A last copy must stay until the planner has moved
+    // it.
     for shard in shards_needing_vote {
         if let Some(placement) = table.shards.get_mut(usize::from(shard.0))
             && placement.role(me) == Some(Role::Serving)
@@ -83,14 +86,15 @@ pub(crate) fn evacuate(
     true
 }
 
-/// Whether the evacuation that was begun with `overview` still waits for this shard.
+/// Whether an evacuation still waits for a shard. `overview` is from the start of the evacuation, and `placement` is
+/// the shard's current one.
 pub(crate) fn is_evacuating(overview: &Overview, placement: &Placement) -> bool {
     is_last_copy(overview, placement) || placement.role(overview.me) == Some(Role::Leaving)
 }
 
-/// Whether this node should delay its stop for a shard: the shard cannot serve without the node, but will be able to
-/// once a new replica or voter is in place. `is_vote_needed` returns [`is_needed_for_voter_change`] for this node's
-/// replica.
+/// Whether this node should delay its stop for a shard. It should if the shard cannot serve without this node now, but
+/// will be able to once a new replica or voter is in place. `is_vote_needed` returns [`is_needed_for_voter_change`] for
+/// this node's replica.
 pub(crate) fn is_temporarily_needed(
     overview: &Overview,
     placement: &Placement,
@@ -100,13 +104,16 @@ pub(crate) fn is_temporarily_needed(
     let mut others = overview.up.clone();
     others.remove(&overview.me);
     if placement.is_served_by(&others, table.mode, layout) {
+        // The other nodes have enough replicas, so only this node's vote may be needed.
         return is_vote_needed();
     }
-    // The planner adds a replica if the shard lacks one, or to replace that of a *resting* (cleanly stopped) node.
+    // Waiting helps only if another live node is getting a replica, or will get one. The planner adds a replica if the
+    // shard has too few, or to replace that of a resting (cleanly stopped) node.
     let can_add_replica = placement.lacks_copies(layout)
         || placement.nodes().any(|node| overview.resting.contains(&node));
     let gets_copy = placement.joining().any(|(node, _)| others.contains(&node))
         || can_add_replica && table.spare_nodes(placement).any(|node| others.contains(&node));
+    // Nor does it help if the shard cannot serve even with this node.
     gets_copy && placement.is_served_by(&overview.up, table.mode, layout)
 }
 

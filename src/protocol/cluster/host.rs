@@ -1,8 +1,10 @@
 //! Applies placement table changes, link changes and routed messages to the replicas and routes of one node.
 //!
 //! The server and the simulator each implement [`Host`], which only gives access to replicas, routes and links. The
-//! functions here decide what happens to them, and in which order. A *pass* is one periodic reconciliation with the
-//! table (see `agent`).
+//! functions here decide what happens to them, and in which order.
+//!
+//! A node compares its replicas with the placement table periodically, in a *pass* (see `agent`). During a pass each
+//! replica may edit the `Draft`, a copy of the table that the node proposes afterwards.
 
 use super::outbound::CallWaiter;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,11 +27,12 @@ pub(crate) trait Host {
     /// The shards of which the node has a replica.
     fn held(&self) -> BTreeSet<ShardId>;
 
-    /// Starts an empty replica. If that fails, the next pass asks again.
+    /// Starts an empty replica. If that fails, the next pass calls this again.
     fn create(&mut self, shard: ShardId);
 
-    /// Runs [`ReplicaAgent::reconcile`](super::replica::ReplicaAgent::reconcile). Returns `None` if the replica is
-    /// busy.
+    /// Lets a replica act on the table and edit `draft`, by
+    /// [`ReplicaAgent::reconcile`](super::replica::ReplicaAgent::reconcile). Returns whether to keep or delete the
+    /// replica, or `None` if another thread has locked it.
     fn reconcile(&mut self, shard: ShardId, draft: &mut Draft) -> Option<ReplicaDisposition>;
 
     fn delete(&mut self, shard: ShardId);
@@ -37,13 +40,14 @@ pub(crate) trait Host {
     /// Passes an event to a replica. Returns the event if the node has no such replica.
     fn deliver(&mut self, shard: ShardId, event: Event) -> Option<Event>;
 
-    /// Stores a new table as the one that routes follow, and calls [`update_routes`].
+    /// Makes `stored` the table by which the node routes requests, and calls [`update_routes`].
     fn publish(&mut self, stored: Arc<StoredTable>);
 
     /// The shards to which the node has a route.
     fn routed(&self) -> Vec<ShardId>;
 
-    /// Calls `change` on a shard's route, and then carries out the route's output.
+    /// Calls `change` on a shard's route. Then sends the messages and delivers the outcomes that `change` has put into
+    /// the `Routed` output.
     fn with_route(
         &mut self,
         shard: ShardId,
@@ -57,7 +61,8 @@ pub(crate) trait Host {
     fn request_pass(&mut self);
 }
 
-/// Creates, reconciles and deletes replicas according to the table. Returns the draft with the replicas' edits.
+/// Performs the main part of a pass: creates the replicas that the table assigns to this node, reconciles each replica,
+/// and deletes those that ask for it. Returns the draft with the replicas' edits.
 pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
     let Pass { shards_to_create, changed, mut draft } = pass;
     for shard in &shards_to_create - &host.held() {
@@ -66,6 +71,8 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
     for shard in host.held() {
         let Some(disposition) = host.reconcile(shard, &mut draft) else { continue };
         let now = host.now();
+        // `reconcile` has left this replica's state in the draft. Pass it to the shard's route, unless the replica is
+        // about to be deleted.
         let own_replica =
             draft.own_replica.take().filter(|_| disposition == ReplicaDisposition::Keep);
         host.with_route(shard, |route, _| route.update_own_replica(now, own_replica));
@@ -73,13 +80,14 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
             host.delete(shard);
         }
     }
+    // If the cluster's wire level has tickets, the routes give them to the strong writes that they forward.
     if let Some((incarnation, level)) = draft.tickets() {
         for shard in host.routed() {
             host.with_route(shard, |route, _| route.use_tickets(incarnation, level));
         }
     }
-    // Publish only after the replicas are reconciled, so that a local replica does not decline a request routed by the
-    // new table.
+    // Publish a changed table last. Otherwise a route could follow it to this node's replica before that replica has
+    // acted on the change, and the replica would decline the request.
     if let Some(stored) = changed {
         host.publish(stored);
     }
@@ -123,8 +131,8 @@ pub(crate) fn update_routes(
     }
 }
 
-/// Retries, hedges and times out requests. Returns whether any request is still waiting for a replica or is about to be
-/// hedged.
+/// Runs the routes' timers, which retry requests, send them to a further replica (*hedge*), or time them out. Returns
+/// whether to call this again soon, because a request has no replica yet or is about to be hedged.
 pub(crate) fn tick_routes(host: &mut impl Host) -> bool {
     let (now, mut is_searching) = (host.now(), false);
     for shard in host.routed() {

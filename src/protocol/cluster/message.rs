@@ -1,7 +1,8 @@
 //! The messages that nodes of a partitioned cluster exchange besides replication: routed requests, their replies, and
 //! the confirmations of a move.
 //!
-//! A *call* is one encoded task. A node's route sends calls to a replica in *batches*.
+//! A node sends its clients' requests for a shard through that shard's `Route`, which picks a replica. Each request
+//! travels as a `Call`, which is one encoded task, and several calls travel together in a `Batch`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use crate::protocol::wire::ticket::Ticket;
 /// and then MessagePack, in which no value starts with `0xc1`.
 const FRAME_MARK: [u8; 5] = [0, 0, 0, 0, 0xc1];
 
-/// The allowances for everything but the payload, in the size estimates of a message and of a call.
+/// What the size estimates of a message and of a call add to the payload, for all other fields.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 const CALL_OVERHEAD_BYTES: usize = 16;
 
@@ -33,13 +34,14 @@ pub(crate) enum Message {
     /// Requests for a replica. If no answer comes, the sender repeats those that are safe to repeat, or reports their
     /// outcome as unknown; see `route`.
     Batch(Batch),
-    /// Answers to some calls of a batch, each with its index.
+    /// Answers to some calls of the batch with this id. Each comes with its call's index in the batch.
     Replies { batch: u64, replies: Vec<(u32, Reply)> },
     /// Nothing of the batch was or will be executed here.
     Declined { batch: u64, why: Decline },
-    /// Asks the receiver to confirm that it durably holds these writes. Repeated until it is confirmed.
+    /// Asks the receiver to confirm that it has durably stored the writes in `vector`. A move needs this before a new
+    /// replica may serve, and before an old one is deleted. Repeated until it is confirmed.
     Check { id: u64, epoch: Epoch, vector: VersionVector },
-    /// Answers a `Check`: the sender holds those writes durably.
+    /// Answers the `Check` with this id: the sender has durably stored those writes.
     Confirmed { id: u64 },
 }
 
@@ -47,16 +49,19 @@ pub(crate) enum Message {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Batch {
     pub(crate) id: u64,
-    /// Recent writes that the sender made at other replicas, which must be visible first.
+    /// The dots of recent writes that the sender's clients made at other replicas. The receiver must have them before
+    /// it executes the calls, so that those clients read their own writes.
     pub(crate) after: Vec<Dot>,
     /// The latest epoch of those writes.
     pub(crate) epoch: Epoch,
     pub(crate) calls: Arc<Vec<Call>>,
-    /// The sender's term. From wire level 28.
+    /// The term of the sending node. The log applies the batch's writes only if that term has not ended. From wire
+    /// level 28.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) term: Option<Term>,
-    /// How long ago the calls reached the sender, plus the round trip to the replica. `None` if they were sent at once.
-    /// From wire level 29.
+    /// How long ago the calls reached the sender, plus the round trip to the replica. The replica needs this to check
+    /// that a TTL set by a call lasts its full length from the client's request (`strong::requests::leases`). `None` if
+    /// the calls were sent at once. From wire level 29.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) age: Option<Duration>,
 }
@@ -71,7 +76,8 @@ pub(crate) struct Call {
     /// In strong mode, an id that makes it safe to retry the call at another replica. From wire level 24.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ticket: Option<Box<Ticket>>,
-    /// Identifies the call's run (the calls of one client) by the index of its first call. Used only at the sender.
+    /// The calls that one client has submitted together form a run. This is the index of the first call in this call's
+    /// run. Used only at the sender.
     #[serde(skip)]
     pub(crate) run: u32,
 }
@@ -81,9 +87,9 @@ pub(crate) struct Call {
 pub(crate) enum CallKind {
     Write,
     Read,
-    /// A read pipelined among writes of the same client. It goes through the log to keep its order.
+    /// A read that a client has pipelined among its writes. It goes through the log to keep its order.
     OrderedRead,
-    /// A read that accepts the replica's own data.
+    /// A read that may be answered from the replica's own data, even if that is stale.
     StaleRead,
 }
 
@@ -92,8 +98,9 @@ pub(crate) enum CallKind {
 pub(crate) enum Decline {
     /// It does not serve the shard, yet or any more.
     Moved,
-    /// It cannot answer now: it is catching up, has halted, does not know the mode or has no handshake with a voter, or
-    /// its node is shutting down.
+    /// It cannot answer now, so the sender should try another replica. Despite the name, there are several causes: it
+    /// is catching up, has halted, does not know the mode or has no handshake with a voter, or its node is shutting
+    /// down.
     Loading,
     /// It lacks earlier writes of the sender, such as those in [`Batch::after`].
     Behind,
@@ -126,6 +133,7 @@ impl Message {
         };
         let mut splitter = MessageSplitter::new(shard, kind, frame);
         split_payloads(&mut splitter, &frame[FRAME_MARK.len()..]);
+        // The subject tells the transfer which batch it carries, so that the batch's deadline is extended meanwhile.
         Some(splitter.split_rest()?.with_subject(Subject::Requests([id].into_iter().collect())))
     }
 
@@ -146,13 +154,15 @@ impl Message {
         MESSAGE_OVERHEAD_BYTES + payload_bytes
     }
 
-    /// Whether the message may be sent only once all of the replica's data is durable. Other messages are released
-    /// together with the client replies of the same `Output`.
+    /// Whether the message may be sent only once all of the replica's data is durable. Any other message waits only as
+    /// long as the replies to local clients in the same `Output` do.
     pub(crate) fn needs_sync(&self) -> bool {
         matches!(self, Self::Confirmed { .. })
     }
 
-    /// Returns the message to send instead, if any, when the journal sync that this one waited for has failed.
+    /// Returns what to send instead, if anything, when the journal sync that this message waited for has failed. The
+    /// calls have run but may not be durable, so their outcome becomes unknown. A confirmation would be false, so it is
+    /// dropped.
     pub(crate) fn after_failed_sync(self) -> Option<Self> {
         match self {
             Self::Replies { batch, mut replies } => {

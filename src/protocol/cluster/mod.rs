@@ -9,8 +9,8 @@
 //!
 //! - `layout`: slots and shards. `table`: the placement. `planner`: which moves to begin.
 //! - `host`: applies table changes, link changes and routed messages to a node. `template`: how a node starts replicas.
-//! - `agent`: one node's edits of the table. `replica`: one replica's links and inputs.
-//! - `mover`: the steps of a move and of a mode switch. `confirm`: proof that peers hold writes durably.
+//! - `agent`: one node's edits of the table. `replica`: chooses one replica's peers, and passes inputs to it.
+//! - `mover`: the steps of a move and of a mode switch. `confirm`: proof that peers have stored writes durably.
 //! - `split`: commands on several shards. `outbound`: gathers tasks into batches. `route`: sends the batches to a
 //!   replica. `service`: executes them there.
 //! - `overview`: a node's local view of the cluster. `report`: its status report to other nodes. `trouble`: the shards'

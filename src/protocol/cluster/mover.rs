@@ -1,8 +1,14 @@
-//! One replica's part in moves and mode switches.
+//! What one replica of a partitioned cluster does to advance its shard's moves and mode switches.
 //!
-//! The first reachable serving replica is the shard's *driver*. It opens a new shard, promotes a joining replica,
-//! retires former members from the roster and switches the mode. A leaving replica drives its own hand-over. No state
-//! here is persisted: after a crash, the next step is derived from the placement table.
+//! The first reachable serving replica is the shard's *driver*. It *opens* a new shard, so that the shard begins to
+//! take requests. It also marks a joining replica as serving, retires former members from the roster, and switches the
+//! shard's mode.
+//!
+//! A leaving replica runs its own *hand-over*: it gives up its vote, and makes sure that the serving replicas have all
+//! its writes. A replica *confirms* another's writes by reporting that it has them durably (see `confirm`).
+//!
+//! No state here is persisted: after a crash, the next action is derived from the placement table. In this file, `step`
+//! gives access to the shard, its output and the time, and `draft` is the node's pending edit of the table.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,9 +25,9 @@ use crate::protocol::wire::boundary::Request;
 use crate::protocol::wire::member::State;
 use crate::protocol::wire::switch::SwitchOrder;
 
-/// How long a replica that has left the roster waits for confirmations before it rejoins and starts over. Peers accept
-/// no writes from a former member. So if a peer has lost one of this replica's writes meanwhile, only rejoining can
-/// deliver that write again.
+/// How long a replica that has left the roster waits for confirmations, before it rejoins and starts the hand-over
+/// again. A peer may have lost one of this replica's writes since it last confirmed them. Peers accept no writes from a
+/// former member, so the replica can deliver that write again only after rejoining.
 const LEAVE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between attempts to switch the mode, since each attempt may block the shard's clients.
@@ -32,11 +38,12 @@ const SWITCH_INTERVAL: Duration = Duration::from_secs(2);
 enum Stage {
     /// The replica is still in the roster, and hands over its vote.
     Member,
-    /// The serving replicas have confirmed its writes, and it has recorded its departure in the roster.
+    /// The serving replicas have confirmed its writes. It has written its departure to the roster, and waits for them
+    /// to confirm that write too.
     Left {
         since: Time,
     },
-    /// The departure is confirmed too. The replica waits to lose any vote that it was given meanwhile.
+    /// The departure is confirmed. If the replica has become a voter again meanwhile, it waits to be removed.
     ReleasingVote,
     Done,
 }
@@ -64,6 +71,7 @@ impl Mover {
     /// Cancels the hand-over, and rejoins the roster if the replica had left it.
     pub(super) fn cancel_leave(&mut self, step: &mut Step<'_>) {
         if std::mem::replace(&mut self.stage, Stage::Member) != Stage::Member {
+            // `Stay` makes the shard rejoin the roster.
             step.request(Request::Stay);
             self.confirmation.reset();
         }
@@ -76,16 +84,18 @@ impl Mover {
         placement: &Placement,
         outbox: &mut Vec<Outgoing>,
     ) {
-        // A pending resync may still create orphans, which would exist only on this replica. So ask for no confirmation
-        // until the resync is over.
+        // If a resync is pending, it may yet turn some of this replica's writes into orphans, which no other replica
+        // would have. So ask for no confirmation until the resync is over.
         let mut are_writes_confirmed = |step: &Step<'_>| {
             !step.shard.is_resync_pending()
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
         };
         self.stage = match self.stage {
-            // Two things come before leaving the roster. The vote must be handed over, because the next voter may have
-            // to catch up from this replica, and peers accept no writes from a former member. And the handshakes must
-            // be complete, because a handshake may start a resync that changes this replica's data.
+            // Before the replica leaves the roster, the log must no longer need its vote. Its successor may have to
+            // catch up from it, and would accept no writes from a former member.
+            //
+            // Its handshakes with all serving replicas must also be complete (`is_open_to`), because a handshake may
+            // start a resync that changes this replica's data.
             Stage::Member
                 if !step.shard.has_vote()
                     && placement.serving().all(|node| step.shard.is_open_to(node))
@@ -104,8 +114,8 @@ impl Mover {
         };
     }
 
-    /// Runs the driver's steps: retires former members, follows the table's mode, and opens the shard or promotes a
-    /// joining replica.
+    /// Does the driver's work: retires former members, switches the shard to the table's mode, and opens the shard or
+    /// marks a joining replica as serving. Does nothing while this replica is behind its peers or the table's epoch.
     pub(super) fn drive(
         &mut self,
         step: &mut Step<'_>,
@@ -123,8 +133,9 @@ impl Mover {
         let version = placement.changed_in;
         let has_handshake = |node| step.shard.is_open_to(node);
         let joining = placement.joining().find(|(node, _)| has_handshake(*node));
-        // A new shard opens once it is in the table's mode and all its replicas have confirmed. In an open shard, a
-        // joining replica serves once it has confirmed, and the replica that it replaces begins to leave.
+        // A new shard opens once it is in the table's mode (`is_settled`) and all its replicas have confirmed the
+        // driver's writes. In an open shard, a joining replica begins to serve once it has confirmed them, and the
+        // replica that it replaces begins to leave.
         if !placement.is_open {
             placement.is_open = placement.is_settled
                 && placement.nodes().all(has_handshake)
@@ -150,12 +161,14 @@ impl Mover {
             }
             return;
         }
-        // A switch to strong mode needs all of the shard's members. So wait until all are linked, and no move or repair
-        // is about to change that set.
+        // A switch to strong mode needs all of the shard's members. So wait until all exchange writes with this
+        // replica, and the set of members is not about to change. It changes by a move, or by a repair, which adds a
+        // missing replica.
         let is_possible = mode == Mode::Eventual
             || !awaits_repair
                 && !placement.is_moving()
                 && placement.nodes().all(|node| step.shard.is_open_to(node));
+        // A newer table might have the other mode, so act only on a table that is proved to be the latest.
         if is_possible
             && !is_switching
             && self.next_switch_at <= step.now
@@ -184,6 +197,7 @@ fn retire_former_members(step: &mut Step<'_>, draft: &mut Draft) {
     let active = step.shard.members().filter(|(_, member)| member.state == State::Active);
     let former: Vec<NodeId> =
         active.map(|(node, _)| node).filter(|node| placement.role(*node).is_none()).collect();
+    // A newer table might list these members, so act only on a table that is proved to be the latest.
     if !former.is_empty() && draft.is_current_or_request_proof() {
         for node in former {
             step.request(Request::Retire { node });
@@ -200,7 +214,7 @@ mod tests {
     use crate::protocol::shard::Shard;
     use crate::protocol::wire::boundary::{Input, Output};
 
-    /// `left_out` makes a resync due. Without it, the leaving replica sends a `Check` at once.
+    /// Setting `left_out` makes a resync pending. Without it, the leaving replica asks for a confirmation at once.
     #[test]
     fn a_replica_that_a_switch_left_out_asks_for_no_confirmation_before_its_resync() {
         for left_out in [false, true] {

@@ -72,7 +72,8 @@ impl Overview {
         }
     }
 
-    /// Returns the members that the planner counts on: those that are up, and those that are down but hold a replica.
+    /// Returns the members to plan for: those that are up, and those that are down but have a replica, and so are
+    /// expected back.
     pub(crate) fn awaited(&self) -> BTreeSet<NodeId> {
         let mut members = self.members();
         members.retain(|node| self.up.contains(node) || !self.shards_of(*node).is_empty());
@@ -97,7 +98,7 @@ impl Overview {
         }
     }
 
-    /// The members that have not left, whether or not they have registered in the table.
+    /// The members that have neither left nor been retired, whether or not the placement table lists them yet.
     pub(crate) fn members(&self) -> BTreeSet<NodeId> {
         let all = self.names.keys().chain(self.table().nodes.keys()).chain(&self.up);
         all.copied().filter(|node| !self.gone.contains(node)).collect()
@@ -107,6 +108,7 @@ impl Overview {
         self.names.get(&node).map_or("unnamed", String::as_str)
     }
 
+    /// Whether `node` is handing over its replicas, to leave the cluster.
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         self.table().nodes.get(&node).is_some_and(|entry| entry.is_draining)
     }
@@ -133,8 +135,9 @@ impl Overview {
         placement.nodes().all(|node| self.up.contains(&node))
     }
 
-    /// Returns the table as it would be after the planner's next step, if exactly the nodes in `up` were up. It leaves
-    /// out the planner's `leave_out`, `remove_resting` and `keep_copies`.
+    /// Returns the table as it would be after the planner's next step, if exactly the nodes in `up` were up. This
+    /// prediction removes departed members, applies the nodes' `--consistency` flags and plans moves. It omits the
+    /// planner's other edits: `leave_out`, `remove_resting` and `keep_copies`.
     pub(crate) fn planned_table(&self, up: &BTreeSet<NodeId>) -> Table {
         let mut table = self.table().clone();
         planner::remove_departed(&mut table, &self.gone, self.level);
@@ -143,8 +146,9 @@ impl Overview {
         table
     }
 
-    /// Whether every node has registered, and no move or switch is running or due. A move that waits for a
-    /// node that is down counts as due.
+    /// Whether the table lists every member that is up, no node is leaving, and no move or mode switch is running or
+    /// due. A move that waits for a node that is down counts as due. So the planner must have nothing to change,
+    /// neither for the nodes that are up now, nor if the absent nodes with replicas came back.
     pub(super) fn is_stable(&self) -> bool {
         let (table, members) = (self.table(), self.members());
         let mut live = members.intersection(&self.up);

@@ -1,14 +1,19 @@
 //! Decides which replica moves to begin. It first restores missing replicas, then empties draining nodes, and then
 //! balances the load.
 //!
-//! A balancing move goes from a most loaded node to a least loaded one that holds at least two replicas fewer. So no
-//! node both gives and takes, and a join moves no more replicas than it must. A node that is merely down keeps its
-//! replicas, unless it blocks a mode switch ([`leave_out`]) or is *resting*, which means that it shut down cleanly
-//! ([`remove_resting`]).
+//! A node's *load* is its number of replicas. A balancing move goes from a node with the highest load to one with the
+//! lowest, and only if the two differ by at least two. No node therefore both gives up and gains replicas, and adding a
+//! node moves no more replicas than necessary.
 //!
-//! A *visitor* is a node that joined recently and may be temporary. The planner avoids giving visitors a shard's
-//! majority. A node's *load* is its number of replicas. A shard is *at rest* if it is open, in the table's mode and not
-//! moving.
+//! A node that is merely down keeps its replicas. There are two exceptions: a node that blocks a mode switch
+//! ([`leave_out`]), and a *resting* node, which has shut down cleanly ([`remove_resting`]).
+//!
+//! A *visitor* is a node that was added recently and may soon leave again. The planner avoids placing a shard's
+//! majority on visitors.
+//!
+//! In this file, a *join* is a new replica that is catching up (`Role::Joining`). A shard is *open* once its first
+//! replicas have connected and it takes requests, *settled* once it has reached the table's mode, and *at rest* if it
+//! is both and no replica is moving.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,14 +26,14 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::majority::Tally;
 
-/// How many replicas a node catches up at once, so that its clients are still served.
+/// The most replicas that catch up at one node at the same time, so that the node can still serve its clients.
 const JOINS_PER_NODE_MAX: usize = 2;
 
-/// Removes the nodes that have left or were retired.
+/// Removes the nodes in `gone`, which have left or were retired, from the table and from all shards.
 ///
-/// If they held all serving replicas of a shard, those replicas stay in the placement, because their nodes may return.
-/// From wire `level` 22, replicas that were only in memory are removed even then, and a shard that is left without any
-/// replica restarts empty.
+/// If all serving replicas of a shard were on such nodes, those replicas stay listed, because a node may return with
+/// the data. A node without a data directory (`is_volatile`) loses its data when it stops, so from wire `level` 22 its
+/// replicas are removed even then. A shard that is left without any replica restarts empty.
 pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level: u8) {
     let may_restart_empty = level >= LEVEL_22;
     let is_volatile =
@@ -59,11 +64,12 @@ pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTree
     }
 }
 
-/// Removes one `resting` node from each shard that can serve meanwhile and can get a replacement replica on a node that
-/// is `up`.
+/// Removes replicas on `resting` nodes, at most one per shard, so that `plan` adds a replacement. A shard is changed
+/// only if it can serve in the meantime, and a node that is `up` is free to take the replacement.
 ///
-/// A node that is about to stop passes itself as `stopping`. Then only the shards that cannot serve without that node
-/// are changed. It already has a replica of each of them, so the planner cannot choose it for a replacement.
+/// A node that is about to stop calls this too, and passes itself as `stopping`. Then only the shards that cannot serve
+/// without that node are changed. In any other shard, `plan` might put the replacement on the stopping node. In these
+/// it cannot, because that node already has a replica of each.
 pub(crate) fn remove_resting(
     table: &mut Table,
     layout: Layout,
@@ -77,7 +83,8 @@ pub(crate) fn remove_resting(
         let missing = layout.replicas().saturating_sub(placement.members.len());
         let resting_node = placement.nodes().find(|node| resting.contains(node));
         let replaceable = resting_node.filter(|_| {
-            // The replicas that the shard lacks already get the first spare nodes.
+            // A spare node is one that could take a replica of this shard. `missing` of them are needed for the
+            // replicas that the shard lacks already, and the replacement needs one more.
             table.spare_nodes(placement).filter(|node| up.contains(node)).count() > missing
                 && placement.is_at_rest()
                 && placement.is_served_by(up, table.mode, layout)
@@ -89,8 +96,11 @@ pub(crate) fn remove_resting(
     }
 }
 
-/// Revises the moves that would delete a replica from a shard that has meanwhile lost another, so that the replica
-/// stays. A joining replica becomes an additional copy instead of a replacement, and a leaving replica joins again.
+/// Keeps a running move from deleting a replica, if the shard has lost another replica since the move began.
+///
+/// Suppose that a shard is on A, B and C, that D is joining to replace C, and that A is lost. The move would leave only
+/// B and D. So D becomes an additional copy instead, and C stays. If C is already leaving, it joins again, unless its
+/// node may not have replicas.
 pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
     let staying: BTreeSet<_> =
         table.nodes.keys().copied().filter(|it| table.takes_replicas(*it)).collect();
@@ -111,8 +121,9 @@ pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
     }
 }
 
-/// Switches the table's mode once a majority of the nodes run with a `--consistency` flag other than the last one
-/// applied. Before the cluster has formed, one node's `strong` is enough. `resting` nodes may be left out of the count.
+/// Switches the table's mode once a majority of the nodes run with the same `--consistency` flag, unless that is the
+/// flag that the cluster applied last (`Table::flag`). `resting` nodes may be left out of the count. Before any shard
+/// is assigned, one node's `strong` is enough.
 pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     for mode in [Mode::Eventual, Mode::Strong] {
         let requests_mode = |node: &NodeId| table.nodes[node].flag == Some(mode);
@@ -131,10 +142,11 @@ pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
 
 /// Records a registered node's `--consistency` flag.
 ///
-/// `follow_flags` ignores the flag that the cluster applied last (`Table::flag`), so that a later `quorumor mode`
-/// command wins over it. But suppose that the nodes have since been restarted without that flag, and are now restarted
-/// with it again. That is a new request. So if a node's flag changes to the applied one while too few nodes run with it
-/// for a switch, the table forgets that it was applied.
+/// Suppose that the nodes start with `--consistency strong`, and an operator later runs `quorumor mode eventual`. The
+/// flags must not undo that command, so `follow_flags` ignores the flag that the cluster applied last (`Table::flag`).
+/// But if the nodes are then restarted without the flag, and later with it again, that is a new request. So when a
+/// node's flag changes to the last applied one, and too few nodes were running with it for a switch, this clears
+/// `Table::flag`.
 pub(crate) fn record_flag(
     table: &mut Table,
     node: NodeId,
@@ -154,7 +166,7 @@ pub(crate) fn record_flag(
 }
 
 /// Assigns new shards and begins the moves that are due, placing replicas only on nodes that are `up`. If no shard is
-/// moving, also spreads the primaries.
+/// moving, also evens out how many shards each node is the preferred primary of.
 pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
     table.is_durable |=
         table.nodes.values().filter(|it| !it.is_volatile).count() >= layout.replicas();
@@ -170,8 +182,8 @@ pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
             has_waiting_repairs |= !planner.repair_or_drain(index, placement);
         }
     }
-    // Repairs come first. A repair waits if its target has `JOINS_PER_NODE_MAX` joins, and balancing moves would add
-    // more joins.
+    // Do not balance while a repair is waiting. It waits because its target node already has `JOINS_PER_NODE_MAX`
+    // joins, and a balancing move could take the next turn there.
     while !has_waiting_repairs && planner.balance(&mut table.shards) {}
     if table.shards.iter().all(|placement| !placement.is_moving()) {
         while spread_primaries(&mut table.shards) {}
@@ -183,7 +195,8 @@ struct Planner<'a> {
     /// The configured number of replicas per shard.
     replicas: usize,
     up: &'a BTreeSet<NodeId>,
-    /// The nodes that must not hold replicas: they are leaving, or are in-memory nodes of a durable cluster.
+    /// The nodes that must give up their replicas: they are leaving, or have no data directory in a cluster that stores
+    /// its data on disk.
     draining: BTreeSet<NodeId>,
     visitors: BTreeSet<NodeId>,
     /// The nodes that may take replicas.
@@ -192,7 +205,7 @@ struct Planner<'a> {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Load {
-    /// The replicas that the node will hold when the running moves have ended.
+    /// How many replicas the node will have when the running moves have ended.
     replicas: usize,
     /// How many of those replicas are still catching up.
     joins: usize,
@@ -233,8 +246,8 @@ impl<'a> Planner<'a> {
         self.count_join(node, replaces);
     }
 
-    /// Whether a shard would lose its majority with the visitors, if `node` got a replica in place of the one on
-    /// `replaces`.
+    /// Whether giving `node` a replica, in place of the one on `replaces`, would put so many of the shard's replicas on
+    /// visitors that it loses its majority when they leave.
     fn would_depend_on_visitors(
         &self,
         placement: &Placement,
@@ -243,14 +256,15 @@ impl<'a> Planner<'a> {
     ) -> bool {
         let other_visitors =
             placement.nodes().filter(|it| Some(*it) != replaces && self.visitors.contains(it));
-        // Visitors may hold a minority. With fewer than three replicas a shard depends on every replica anyway, so
-        // allow one visitor.
+        // Visitors may have a minority of the replicas. With one or two replicas, that would be none. But such a shard
+        // loses its majority with any replica, visitor or not, so allow one visitor.
         let visitors_max = ((self.replicas - 1) / 2).max(1);
         self.visitors.contains(&node) && other_visitors.count() >= visitors_max
     }
 
-    /// Returns the least loaded node without a replica of the shard, avoiding any node that would make the shard depend
-    /// on visitors. A hash breaks ties, so that the replicas of a lost node are copied from many other nodes.
+    /// Returns the least loaded node without a replica of the shard. A node that would make the shard depend on
+    /// visitors is chosen only if there is no other. Ties are broken by a hash of shard and node, so that the
+    /// replacements for a lost node's replicas are spread over many nodes.
     fn least_loaded(
         &self,
         shard: usize,
@@ -311,8 +325,8 @@ impl<'a> Planner<'a> {
         let Some(load_max) = self.loads.values().map(|load| load.replicas).max() else {
             return false;
         };
-        // A visitor that may take no further replica must not count as the least loaded node, or it would block all
-        // other moves.
+        // Ignore a visitor that cannot take over any replica from the fullest nodes without its shard depending on
+        // visitors. It would remain the least loaded node, and since moves go only to such nodes, nothing could move.
         let can_take = |node: NodeId| {
             !self.visitors.contains(&node)
                 || shards.iter().any(|placement| {
@@ -351,7 +365,8 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The last serving node with `load_max` replicas that `to` can replace without the shard depending on visitors.
+    /// Returns the node whose replica `to` should replace: the shard's last serving node with `load_max` replicas,
+    /// among those whose replacement does not make the shard depend on visitors.
     fn move_source(&self, placement: &Placement, to: NodeId, load_max: usize) -> Option<NodeId> {
         let fullest = placement.serving().filter(|node| self.has_load(*node, load_max));
         fullest.filter(|from| !self.would_depend_on_visitors(placement, to, Some(*from))).last()
@@ -366,11 +381,12 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Evens out the preferred primaries by one step: a node leads one shard fewer, and a node that led at least two fewer
-/// leads one more. Returns whether that was possible.
+/// Makes one change towards an even spread of the preferred primaries. A node *leads* a shard if it is that shard's
+/// preferred primary. Afterwards one node leads one shard fewer, and a node that led at least two fewer than it leads
+/// one more. Returns false if no such change is possible.
 ///
-/// The two nodes may share no shard, so a breadth-first search finds a chain. For example, A hands one shard to B, and
-/// B hands another to C.
+/// A node can lead only shards of which it has a replica, and the two nodes may have no shard in common. So a
+/// breadth-first search finds a chain: for example, A hands one shard to B, and B hands another to C.
 fn spread_primaries(shards: &mut [Placement]) -> bool {
     let mut shards_by_primary: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (index, placement) in shards.iter().enumerate() {

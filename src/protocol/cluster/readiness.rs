@@ -1,11 +1,12 @@
 //! Decides whether a replica, and a node of a partitioned cluster, is ready for client traffic.
 //!
-//! A node is not ready during its *start-up*, which ends once the cluster can tolerate losing the next node. That makes
-//! a rolling restart safe. The start-up never begins again, so a rebalance or a failure elsewhere does not take healthy
-//! nodes out of a load balancer.
+//! In a rolling restart, an orchestrator stops the next node as soon as this one is ready. So a node is not ready
+//! during its *start-up*, which lasts until the cluster can tolerate losing another node. Once it has ended, the
+//! start-up never begins again. Otherwise a later rebalance, or a failure elsewhere, would take healthy nodes out of a
+//! load balancer.
 //!
-//! The caller runs these steps in order. They are separate because each needs a different lock, or the answers of other
-//! nodes.
+//! `server::admin::ready` runs these steps in order. They are separate functions because each needs a different lock,
+//! or the answers of other nodes. A function named `..._starting` returns what the start-up still waits for, or `None`.
 //!
 //! 1. [`node`].
 //! 2. Only until the start-up has ended once with a quorum: [`replica_starting`] for each serving replica, and then, if
@@ -32,9 +33,12 @@ pub(crate) enum Readiness {
     Undecided,
 }
 
-/// Checks a node's readiness by its control shard. A node that only waits for more nodes to start is ready, so that an
-/// orchestrator goes on to start them.
+/// Checks a node's readiness by its replica of the control shard.
+///
+/// A new cluster *forms*, that is, assigns its shards to nodes, only when enough nodes have started. A node that waits
+/// only for those (`overview.missing`) is ready, because an orchestrator would otherwise never start them.
 pub(crate) fn node(overview: &Overview, control: &Shard, now: Time) -> Readiness {
+    // A node cannot become a voter without a quorum, so that reason counts only if a quorum can be expected.
     let is_relevant = |reason: &Unready| expects_quorum(overview) || *reason != Unready::NotVoting;
     if overview.is_draining(overview.me) {
         Readiness::Unready("is leaving the cluster".to_owned())
@@ -49,8 +53,11 @@ pub(crate) fn node(overview: &Overview, control: &Shard, now: Time) -> Readiness
     }
 }
 
-/// Whether readiness should depend on the control shard's quorum: it has one, or all members are up. Otherwise the
-/// quorum may be waiting for the next node to start, and client traffic does not need the control shard.
+/// Whether a starting node should wait for the steps that need the control shard's quorum. It should if there is a
+/// quorum, or if all members are up, so that one can form.
+///
+/// Otherwise the quorum may need a node that the orchestrator starts only after this one is ready, and each would wait
+/// for the other. Client traffic does not need the control shard, so the node can serve meanwhile.
 pub(crate) fn expects_quorum(overview: &Overview) -> bool {
     overview.has_quorum || overview.members().is_subset(&overview.up)
 }
@@ -64,17 +71,20 @@ pub(crate) fn replica_starting(overview: &Overview, replica: &Shard, now: Time) 
     Some(format!("shard {}: {}", shard.0, reason.trim_start_matches("starting: ")))
 }
 
-/// Describes the control shard vote or the table change that a starting node is waiting for, if any.
+/// Returns what a starting node still waits for in the control shard: its own vote there, or a change of the placement
+/// table.
 pub(crate) fn cluster_starting(overview: &Overview, control: &Shard) -> Option<String> {
-    // The control shard's own start-up may have ended before that shard had a log, so check the vote here too.
+    // `node` has checked the start-up of the control replica, which includes its vote. But that start-up may have ended
+    // before the control shard had a log, so check the vote again.
     if owes_control_vote(control, overview) {
         return Some("not yet an up-to-date voter of the control shard".to_owned());
     }
     awaited_change(overview)
 }
 
-/// Names a shard with a replica that does not vote yet, if any. Replicas on other nodes count too: if this node
-/// replaces a lost one, the lost node's replicas may have been recreated on other nodes.
+/// Names a shard with a replica that does not vote yet, if any. Replicas on other nodes count too: when this node
+/// replaces a lost one, some of the lost replicas may be recreated on other nodes, and the cluster cannot tolerate
+/// another failure until those vote.
 pub(crate) fn voters_starting(overview: &Overview, reports: &Reports) -> Option<String> {
     let waiting = reports.awaiting_voters(overview);
     waiting.first().map(|shard| format!("a replica of shard {} does not vote yet", shard.0))
@@ -94,18 +104,21 @@ pub(crate) fn replica(replica: &Shard) -> Readiness {
     Readiness::Unready(reason.to_owned())
 }
 
-/// Whether the control shard needs this node's vote to survive a failure, and lacks it.
+/// Whether this node's start-up must wait for a vote in the control shard.
 ///
-/// After its start-up, a non-voter is not notified that a voter change is complete, so its `Shard::owes_vote` may stay
-/// true. A non-voter therefore waits only while the shard has too few voters to survive a failure.
+/// `Shard::owes_vote` says that the node has yet to become a working voter, or that the voter set is changing. For a
+/// node that the log counts on (`Shard::has_vote`), that is the answer. A non-voter could wait for ever, because after
+/// its replica's start-up it is not told when a change of the voters is complete. So it waits only while the shard has
+/// too few voters to survive a failure, although it could have enough.
 fn owes_control_vote(control: &Shard, overview: &Overview) -> bool {
     let lacks_voters = overview.up.len().min(control.config().voters) >= VOTERS_TOLERANT_MIN
         && control.strong_status().voters.len() < VOTERS_TOLERANT_MIN;
     control.owes_vote() && (control.has_vote() || lacks_voters)
 }
 
-/// Describes the first change of the table that a starting node waits for. Changes that need an absent node do not
-/// count.
+/// Describes the first change of the placement table that a starting node waits for. That includes the changes that the
+/// planner is about to make. Shards with a replica on a node that is down are skipped, and so are those without a
+/// serving replica.
 fn awaited_change(overview: &Overview) -> Option<String> {
     if !overview.table().nodes.contains_key(&overview.me) {
         return Some("registering with the cluster".to_owned());

@@ -138,7 +138,7 @@ impl Survey {
             Some(_) if any_reports(Majority::Intact) => return Ok(None),
             Some(Majority::Unknown(why)) if !any_reports(Majority::Lost) => return Err(why.clone()),
             Some(_) => return plan(Action::Recover, serving),
-            // The shard was never opened and has no data. The planner assigns it again.
+            // The shard is new. It has never taken requests, so it has no data. The planner gives it new replicas.
             None if !placement.is_open => return Ok(None),
             None if placement.changed_in > self.version => {
                 return Err("its replicas are moving; try again shortly".to_owned());

@@ -1,10 +1,12 @@
-//! Connects one replica's `Shard` to a partitioned cluster: selects its peers, executes routed requests, and carries
-//! out moves.
+//! Connects one replica's `Shard` to a partitioned cluster. The agent selects the shard's peers from the placement
+//! table, executes the requests that nodes route to this replica, and carries out moves.
 //!
 //! The caller keeps a [`ReplicaAgent`] beside the shard. It passes links and messages to the agent, calls
 //! [`ReplicaAgent::reconcile`] regularly, and ends each output with [`ReplicaAgent::finish`].
 //!
-//! A shard's *driver* is its first reachable serving replica, which carries out moves and mode switches (see `mover`).
+//! A shard's *placement* is its entry in the table: the nodes that have a replica of it, each with its role. The first
+//! reachable serving replica in that list is the shard's *driver*, which carries out moves and mode switches (see
+//! `mover`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +31,7 @@ use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::outcome::Token;
 
-/// A shard together with the context for handling one input.
+/// What the agent needs for one call: the replica's shard, its output, the time and the state of the node's storage.
 pub(crate) struct Step<'a> {
     pub(crate) shard: &'a mut Shard,
     pub(crate) output: &'a mut Output,
@@ -67,10 +69,13 @@ pub(crate) struct ReplicaAgent {
     links: BTreeMap<NodeId, Duration>,
     /// The other nodes that this replica replicates with; see `wanted_peers`.
     members: BTreeSet<NodeId>,
+    /// Executes the requests that are routed to this replica.
     service: Service,
+    /// Does this replica's part in moves and mode switches.
     mover: Mover,
-    /// The version of the first table that this replica followed. It shows whether the shard was emptied later.
+    /// The version of the table at the first `reconcile`, which compares it with the placement's `emptied_in`.
     created_in: Option<u64>,
+    /// The messages that `finish` will return.
     outbox: Vec<Outgoing>,
 }
 
@@ -81,11 +86,13 @@ pub(crate) fn configure(config: &mut Config, layout: Layout, shard: ShardId) {
     // itself.
     config.starts_strong = shard == CONTROL;
     if shard != CONTROL {
-        // Limit the voters to the largest odd number up to the replica count. Otherwise a move could leave two voters,
-        // which tolerate no failure.
+        // Limit the voters to the largest odd number up to the replica count. Without the limit, a shard with 2
+        // replicas could get 3 voters during a move, and would keep 2 of them afterwards. Two voters tolerate no
+        // failure.
         config.voters = config.voters.min((layout.replicas() - 1) | 1);
+        // Never bootstrap a log alone.
         config.alone_after = None;
-        // After a start, hold requests briefly until a peer has reported the mode.
+        // `hesitates` is the wait after a start: requests are delayed briefly, until a peer has reported the mode.
         config.hesitates = (layout.replicas() > 1).then_some(HESITATION);
         config.seed = config.seed.wrapping_add(u64::from(shard.0) + 1);
     }
@@ -122,8 +129,8 @@ impl ReplicaAgent {
         self.service.is_serving
     }
 
-    /// Whether the node's clients may use the shard directly, without a batch. Their
-    /// [route](super::route::Route::is_local) must allow that too.
+    /// Whether the node's clients may use the shard directly, instead of sending a batch of requests through the
+    /// shard's route. That [route](super::route::Route::is_local) must allow it too.
     #[inline]
     pub(crate) fn serves_directly(&self, shard: &Shard) -> bool {
         shard.is_local() && self.service.decline_reason(shard, shard.config().node, None).is_none()
@@ -163,7 +170,10 @@ impl ReplicaAgent {
         }
     }
 
-    /// Reconciles the replica with the table, and records its progress in `draft`.
+    /// Brings the replica in line with the placement table, and says whether the node should keep it.
+    ///
+    /// `draft` is the node's working copy of the table, which all its replicas edit in one pass. This replica records
+    /// its progress there, such as a change of its role.
     pub(crate) fn reconcile(
         &mut self,
         step: &mut Step<'_>,
@@ -171,8 +181,9 @@ impl ReplicaAgent {
     ) -> ReplicaDisposition {
         let me = step.shard.config().node;
         step.shard.raise_level(draft.level);
-        // Let the shard serve with one voter fewer than configured. For example, a majority of 2 voters is as large as
-        // a majority of 3, so each write still gets the same number of copies.
+        // Tell the shard how many voters it needs before it serves clients. One voter may be missing: with 2 of 3
+        // voters, a majority is still 2, so each write gets as many copies as before. `voter_candidates` lowers the
+        // number further if too few nodes are up.
         let voters = step.shard.config().voters.saturating_sub(1).min(draft.voter_candidates);
         step.shard.run_strong(step.now, StrongInput::RequireVoters(voters), step.output);
         let placement = draft.table.placement(step.shard.config().shard);
@@ -184,8 +195,10 @@ impl ReplicaAgent {
         let created_in = *self.created_in.get_or_insert(draft.table.version);
         let was_emptied_since_creation = placement.emptied_in > Some(created_in);
         let has_had_log = step.shard.state().epoch() > Epoch(0);
-        // The shard restarted empty after this replica was created, which only happens to an in-memory node that was
-        // retired by mistake. The two logs cannot be merged, so delete this replica.
+        // The table has restarted the shard without data since this replica was created. That happens when the nodes of
+        // all serving replicas ran in memory and were retired, so that their data counted as lost. This node was
+        // retired too, but is in fact still running. Its old log cannot be merged with the shard's new one, so delete
+        // this replica.
         if was_emptied_since_creation && is_volatile && has_had_log {
             let text = "started empty while this node was retired: its old keys are discarded";
             step.shard.notify(Notice::Warning(text.to_owned()));
@@ -195,26 +208,29 @@ impl ReplicaAgent {
         self.follow_placement(step, placement, role, driver);
         match role {
             None | Some(Role::Leaving) if self.mover.is_done() => {
-                // Orphans exist nowhere else. So the replica only leaves the table, and is kept without links until its
-                // orphans are dismissed.
+                // The hand-over is complete, so the replica can be deleted, unless it has orphans, which exist nowhere
+                // else. In that case it only leaves the table, and the node keeps it without peers until its orphans
+                // are dismissed.
                 if step.shard.orphans().next().is_none() {
                     return ReplicaDisposition::Delete;
                 }
                 draft.placement(step.shard).remove(me);
             }
-            // The node was retired and has returned. Hand the replica over, since it may hold writes that no other
-            // replica has.
+            // The shard is in service (`is_open`), but the table does not list this replica: its node was retired and
+            // has returned. The replica may have writes that no other one has, so list it as leaving, which makes it
+            // hand them over.
             None if placement.is_open => draft.placement(step.shard).set_role(me, Role::Leaving),
             Some(Role::Leaving) if self.service.is_idle() => {
                 self.mover.leave(step, placement, &mut self.outbox)
             }
             None | Some(Role::Leaving) => {}
-            // The shard was recovered without this replica, which holds only copied data. Delete it, so that an empty
-            // replacement can join the new generation.
+            // The shard went through a quorum-loss recovery without this replica. A joining replica has only copied
+            // data, so delete it. An empty replacement can then join the new generation.
             Some(Role::Joining { .. }) if step.shard.is_superseded() => {
                 return ReplicaDisposition::Delete;
             }
-            // No serving replica is left to copy from, so leave the placement and let the shard restart empty.
+            // No serving replica is left to copy from, and this one is only in memory. Remove it from the placement, so
+            // that the shard can restart empty.
             Some(Role::Joining { .. }) if is_volatile && placement.serving().next().is_none() => {
                 draft.placement(step.shard).remove(me);
                 return ReplicaDisposition::Delete;
@@ -229,7 +245,8 @@ impl ReplicaAgent {
         ReplicaDisposition::Keep
     }
 
-    /// Sets whether this replica serves, its peers, the members that do not vote, and the preferred primaries.
+    /// Applies the placement: sets whether this replica serves, its peers, the members that must not vote
+    /// (`abstaining`), and the order in which the replicas should be primary.
     fn follow_placement(
         &mut self,
         step: &mut Step<'_>,
@@ -272,11 +289,14 @@ impl ReplicaAgent {
     }
 }
 
-/// Returns the state that the node's route needs about its local replica, or `None` if the replica holds no usable
-/// writes.
+/// Returns what the node's route needs to know about its local replica, or `None` if the replica has no usable writes.
+///
+/// This also takes from the shard the dots of any late writes that it has just finished with (`resumed_late_dots`). The
+/// route then sends this node's clients only to replicas that have those dots.
 fn own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
-    // This replica may have missed a mode switch while it was away, and the node's table may be too old to show that.
-    // So a replica that does not serve trusts its epoch only after a handshake with a serving one.
+    // A replica that does not serve may have been away, and missed a mode switch. The node's table may be too old to
+    // show that. So such a replica reports its epoch only after a handshake with a serving one. That does not apply
+    // once it has begun to leave the roster.
     let has_handshake = |node| {
         shard
             .gossip()
@@ -300,21 +320,23 @@ fn own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<OwnRepl
 /// Returns the other members that a replica should replicate with.
 fn wanted_peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeSet<NodeId> {
     let me = shard.config().node;
+    // A replica may not vouch for its data if part of its journal is lost.
     let is_damaged = !shard.state().may(Duty::Vouch);
-    // A delta is arriving, or one has arrived completely.
+    // A delta is arriving (`progress`), or one has arrived completely (`deltas_filled`).
     let has_copy_begun = shard.progress().is_some() || shard.counters().deltas_filled > 0;
     let others = placement.members.iter().filter(|(node, _)| *node != me);
     match placement.role(me) {
         None => BTreeSet::new(),
-        // Replicate only with the driver until the copy has begun. Otherwise every peer would start a delta of all
-        // data, and send its first chunk. A voter is exempt, because it must reach a majority.
+        // A new replica lacks everything. If it linked with all members, each of them would start a delta of all data,
+        // and send its first chunk. So it replicates only with the driver until the copy has begun. A voter is exempt,
+        // because it must reach a majority.
         Some(Role::Joining { .. })
             if !has_copy_begun && !shard.votes(me) && !is_damaged && driver.is_some() =>
         {
             driver.into_iter().collect()
         }
-        // A damaged replica resyncs from a peer, and a joining replica may be empty. So leave out the joining replicas
-        // while another replica serves.
+        // A damaged replica resyncs from one of its peers. That should not be a joining replica, which may still be
+        // empty. So leave out the joining replicas while another replica serves.
         Some(_) if is_damaged && placement.serving().any(|node| node != me) => others
             .filter(|(_, role)| !matches!(role, Role::Joining { .. }))
             .map(|(node, _)| *node)

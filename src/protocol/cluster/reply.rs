@@ -14,7 +14,7 @@ use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 
-/// The allowances in a reply's size estimate: for an executed call besides its answer, and for any other reply.
+/// Estimated sizes on the wire: of an `Executed` reply without its answer, and of any other reply.
 const EXECUTED_OVERHEAD_BYTES: usize = 64;
 const REFUSAL_BYTES: usize = 16;
 
@@ -33,7 +33,8 @@ pub(crate) enum Reply {
     TicketUnused,
     /// The ticket's epoch has ended, and no replica has applied the write. From wire level 25.
     TicketExpired,
-    /// The batch's term has ended, and no replica has applied the call. Carries the current term. From wire level 28.
+    /// The term under which the client's node sent the call has ended, and no replica has applied the call. Carries the
+    /// current term. From wire level 28.
     Void(Term),
 }
 
@@ -48,6 +49,7 @@ impl Reply {
             _ => match outcome.into() {
                 Relayed::Executed { answer, written } => Self::Executed { answer, written },
                 Relayed::Refused(why) => Self::Refused(why),
+                // `Returned` hands a call back unexecuted. `Reply` has no such variant.
                 Relayed::Returned(_) => Self::Refused(Refusal::Busy),
             },
         }

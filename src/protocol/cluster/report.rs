@@ -47,7 +47,7 @@ pub(crate) struct ReplicaReport {
     pub(crate) orphans: usize,
     /// The hashes of the replica's version vector and of its data, for comparing replicas.
     pub(crate) summary: (DigestHash, Fingerprint),
-    /// The progress of a large incoming delta.
+    /// How much of a large incoming delta has arrived, if the replica is receiving one.
     pub(crate) percent: Option<u8>,
     pub(crate) mode: Mode,
     pub(crate) is_primary: bool,
@@ -67,7 +67,8 @@ pub(crate) struct ReplicaReport {
 pub(crate) struct Reports(pub(crate) BTreeMap<NodeId, NodeReport>);
 
 impl NodeReport {
-    /// Creates the report of a node that follows placement table `version`.
+    /// Creates the report of a node that follows placement table `version`. `control` is its replica of the control
+    /// shard.
     pub(crate) fn new(
         control: &Shard,
         version: u64,
@@ -102,7 +103,7 @@ impl ReplicaReport {
 }
 
 impl Reports {
-    /// Returns the shards whose nodes are all up, but which have a replica that does not vote yet.
+    /// Returns the shards whose nodes are all up, but whose voter set is not complete yet (`ReplicaReport::owes_vote`).
     pub(crate) fn awaiting_voters(&self, overview: &Overview) -> Vec<ShardId> {
         overview.shards_where(|shard, placement| {
             overview.are_up(placement)

@@ -1,26 +1,36 @@
 //! Sends one shard's requests to a replica, and to another replica if the first declines or is lost.
 //!
 //! All clients of a node use the same replica of a shard: the node's own, or else the first serving one that has a
-//! link. When that changes, the next batch lists the node's recent writes, and the new replica waits for them. So
-//! clients read their own writes across a move.
+//! link. Clients must still read their own writes when that choice changes, as after a move. The route therefore
+//! remembers the node's recent writes and lists them in its batches, and the new replica executes a batch only once it
+//! has them.
 //!
-//! A *call* is one encoded task, and calls are sent in batches. Order is kept within a batch. A caller that needs order
-//! between batches waits for the first to finish. A *run* is the calls of one client in a batch. The caller attaches a
-//! *requester* to each call, and gets it back with the call's outcome.
+//! A *call* is one encoded task, and calls are sent in batches. The calls of one client in a batch are a *run*. Order
+//! is kept within a batch; a caller that needs order between batches waits for the first to finish. The caller attaches
+//! a value of its own to each call, the *requester*, and gets it back with the call's outcome.
 //!
 //! # Retries
-//! A replica *declines* a batch if it executes none of it, so a declined batch can go to any other replica. After a
-//! lost link, the calls may have been executed. Then only reads that are not ordered among writes, and calls with a
-//! ticket, are sent again.
+//! A replica *declines* a batch if it executes none of it, so a declined batch can go to any other replica. If the link
+//! to a replica is lost instead, the route cannot tell which calls were executed. It then resends only those that are
+//! harmless to execute twice:
 //!
-//! - In strong mode a forwarded write gets a *ticket*: an id that the log applies at most once.
-//! - A write is *in doubt* if a replica may have proposed it without reporting the outcome. It can then only succeed or
-//!   fail with `UNKNOWN`, unless the log proves that it was never applied.
-//! - A batch carries this node's *term*. The route raises the term when a write fails with `UNKNOWN`, and the log
-//!   *voids* (ignores) writes of earlier terms. So that write cannot take effect after later requests.
-//! - A call is *returned* if it comes back unexecuted because its ticket or its term is out of date. The route sends it
-//!   again.
-//! - A batch is *hedged* by sending it to a second replica while the first is silent; see `hedge`.
+//! - *Independent* reads, whose run has no write.
+//! - Calls with a ticket, an id that the log applies at most once. In strong mode the other calls get one when their
+//!   batch is first sent to another node.
+//!
+//! The same calls may be *hedged*: sent to a second replica while the first is silent (see `hedge`).
+//!
+//! # Writes with an unknown outcome
+//! Suppose that replica A gets a write and its link is lost, and replica B then refuses the retry. The client must not
+//! get B's refusal, because A may have proposed the write. Such a write is *in doubt*. It either succeeds or fails with
+//! `UNKNOWN`, unless the log proves that it was never applied.
+//!
+//! A write that has failed with `UNKNOWN` must not take effect after this node's later requests. To prevent that, each
+//! batch carries a number, this node's *term*, which the route raises after such a failure. Once the log has seen the
+//! new term, it *voids* (skips) the node's writes of earlier terms.
+//!
+//! A replica *returns* a call if it did not execute it because the call's ticket or term is out of date. The route then
+//! sends the call again.
 
 mod hedge;
 
@@ -49,10 +59,10 @@ use crate::protocol::wire::ticket::{Issuer, Ticket};
 /// How long the route searches for a replica that accepts a batch.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long requests wait after the link to a shard's last replica was lost. Later requests fail at once.
+/// How long requests wait for a replica once none of the shard's replicas is reachable. After that, they fail at once.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a replica may take to answer: longer than a shard holds requests during a switch.
+/// How long a replica may take to answer. It exceeds the time for which a shard delays requests during a mode switch.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a replica gets no requests after it has declined a batch.
@@ -62,7 +72,7 @@ const DECLINE_PAUSE: Duration = Duration::from_millis(20);
 const AVOID_TIME: Duration = Duration::from_secs(5);
 
 /// How long recent writes are remembered, and for how many origins at most. After this time, several gossip rounds have
-/// spread a write.
+/// spread a write to the other replicas.
 const RECENT_TIME: Duration = Duration::from_secs(10);
 const RECENT_MAX: usize = 8;
 
@@ -76,7 +86,8 @@ pub(crate) struct Calls<T> {
     /// One for each call. An entry becomes `None` once its call is answered.
     requesters: Vec<Option<T>>,
     bytes: usize,
-    /// The last client's id, the index of its first call, and whether any of its calls writes.
+    /// The client whose calls were added last: its id, the index of its first call, and whether any of its calls
+    /// writes.
     client: Option<(u64, usize, bool)>,
 }
 
@@ -90,10 +101,12 @@ pub(crate) struct Routed<T> {
 /// The state of the node's own replica that routing depends on, if that replica has data.
 #[derive(Debug)]
 pub(crate) struct OwnReplica {
-    /// The replica's epoch; `None` while it does not know the cluster's epoch, or withholds late writes.
+    /// The replica's epoch. `None` while the replica does not know the cluster's epoch, or while it has late writes
+    /// that it does not send to its peers yet.
     pub(super) epoch: Option<Epoch>,
-    /// The last dots of the late writes that the replica has just begun to gossip again. Other replicas must hold them
-    /// before they serve this node's clients.
+    /// Set once, when a replica that had late writes resumes serving: the last dot of each origin of those writes. The
+    /// route adds them to its recent writes, so that another replica waits for them before it serves this node's
+    /// clients.
     pub(super) resumed_late_dots: Vec<Dot>,
 }
 
@@ -102,11 +115,11 @@ pub(crate) struct OwnReplica {
 pub(crate) struct Route<T> {
     me: NodeId,
     shard: ShardId,
-    /// Whether the shard has been opened for requests.
+    /// Whether the shard takes requests. A new shard takes none until its replicas have connected to each other.
     is_open: bool,
-    /// The epoch of the shard's last switch.
+    /// The epoch that the shard's last mode switch has reached, according to the placement table.
     epoch: Epoch,
-    /// Whether a switch is running, during which the replicas hold requests.
+    /// Whether a mode switch is running, during which the replicas delay requests.
     is_switching: bool,
     own_replica: Option<OwnReplica>,
     /// The reachable serving replicas, the preferred one first, and when that list last changed.
@@ -118,7 +131,8 @@ pub(crate) struct Route<T> {
     paused_until: BTreeMap<NodeId, Time>,
     /// The replicas that recently could not store writes, and when. Other replicas are preferred to them.
     unwritable_at: BTreeMap<NodeId, Time>,
-    /// The replica to stay with because the preferred one lacks recent writes.
+    /// A replica that has this node's recent writes, and gets all requests because another has declined a batch for
+    /// lack of them. It is cleared when no recent write is left, or when the list of replicas changes.
     pinned_replica: Option<NodeId>,
     recent_writes: Vec<RecentWrite>,
     /// The unfinished batches by id, and their total size. A batch gets a new id whenever it is sent again, except as a
@@ -126,7 +140,7 @@ pub(crate) struct Route<T> {
     pending: BTreeMap<u64, Pending<T>>,
     pending_bytes: usize,
     next_id: u64,
-    /// The incarnation in this route's tickets; `None` below wire level 24, which has no tickets.
+    /// The node's incarnation number, for this route's tickets. `None` below wire level 24, which has no tickets.
     incarnation: Option<u64>,
     tickets: Issuer,
     /// This node's term in the shard; `None` below wire level 28, which has no terms.
@@ -135,11 +149,11 @@ pub(crate) struct Route<T> {
     level: u8,
     hedge_delay: HedgeDelay,
     transfers: ShardTransfers,
-    /// Whether, at the last tick, a batch had waited for half the time after which it is hedged.
+    /// Whether, at the last tick, a batch had gone unanswered for half the hedge delay.
     hedges_soon: bool,
 }
 
-/// The last write of one origin that this node's clients have made, and a replica that holds that write.
+/// The last write of one origin that this node's clients have made, and a replica (`holder`) that is known to have it.
 #[derive(Debug)]
 struct RecentWrite {
     dot: Dot,
@@ -157,36 +171,37 @@ struct Pending<T> {
     bytes: usize,
     /// When the calls reached this node.
     received_at: Time,
-    /// When the batch was last sent. Once it is in doubt, this keeps the time of the attempt that caused the doubt.
+    /// When the batch was last sent. Once the batch is in doubt, retries no longer update this.
     maybe_executed_since: Time,
     /// When the batch began to look for a replica.
     search_began: Time,
     /// The replica that has the batch, and when it was sent there. `None` while no replica is usable.
     target: Option<(NodeId, Time)>,
-    /// The recent writes that the target must hold before it executes the batch.
+    /// The recent writes that the target must have before it executes the batch.
     after: Vec<Dot>,
     /// The batch's oldest ticket, if it has tickets.
     first_ticket: Option<Ticket>,
     /// Whether the batch has been sent to another node.
     was_forwarded: bool,
-    /// Whether a lost replica may have proposed the calls that have tickets.
+    /// Whether a replica may have proposed the calls that have tickets, without reporting their outcome.
     is_in_doubt: bool,
-    /// How many calls were returned. They are sent again once all other calls are answered.
+    /// How many calls came back unexecuted because of an outdated ticket or term. They are sent again once all other
+    /// calls are answered.
     returned: usize,
     /// The term that every attempt of the batch carries.
     term: Option<Term>,
-    /// The indexes of the calls that the log has voided.
+    /// The indexes of the calls that the log has skipped because their term had ended.
     voided: BTreeSet<u32>,
     hedge: Hedge,
-    /// For each run of reads that is answered in several messages: the replica that answered first, and the highest
-    /// index that this replica has answered.
+    /// For each run of reads that is answered in several messages, by the index of its first call: the replica that
+    /// answered first, and the highest index that this replica has answered. See `enforce_read_order`.
     read_progress: BTreeMap<u32, (NodeId, u32)>,
     /// The replicas that have refused the whole batch for lack of a quorum or of space, or cannot tell its outcome.
     refused_by: Vec<NodeId>,
     /// Whether a replica has declined the batch as `Loading` or `Behind`, so that the batch may be waiting for data to
     /// reach that replica.
     awaits_copy: bool,
-    /// When the work that the batch waits for last made progress. Progress extends the batch's timeouts.
+    /// When the work that the batch waits for last made progress; see `record_progress`.
     progress_at: Option<Time>,
 }
 
@@ -230,12 +245,14 @@ impl<T> Calls<T> {
 }
 
 impl<T> Pending<T> {
-    /// Takes the requester of call `index`, with the reply that it gets. Returns `None` if the call stays open or was
-    /// already answered.
+    /// Processes the reply to call `index`. If that finishes the call, returns its requester and the reply for the
+    /// client. Returns `None` if the call was already answered, will be sent again, or still waits for the other
+    /// replica of a hedged batch.
     fn resolve_call(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<(T, Reply)> {
         let mut reply = self.final_reply(from, index, reply)?;
         if !reply.is_executed() && self.calls[index as usize].ticket.is_some() {
-            // Another replica may have applied a write that is in doubt, unless the log has proved otherwise.
+            // This replica has not executed the write, but if the write is in doubt, another replica may have. Only
+            // `TicketExpired` proves that none has.
             if self.is_in_doubt && reply != Reply::TicketExpired {
                 reply = Reply::Refused(Refusal::Unknown);
             } else if matches!(reply, Reply::TicketUnused | Reply::TicketExpired) {
@@ -273,8 +290,9 @@ impl<T> Pending<T> {
         }
     }
 
-    /// Keeps a client's reads in order when two replicas answer them. If another replica has already answered part of
-    /// the run, its state may be newer than this reply's, so the reply becomes a refusal.
+    /// Keeps a client's reads from going back in time when both replicas of a hedged batch answer. If replica A has
+    /// answered the first read of a run, replica B might answer the second from an older state. So only the replica
+    /// that answered first may answer the rest of the run, and the other's replies are turned into refusals.
     fn enforce_read_order(&mut self, from: NodeId, index: u32, reply: Reply) -> Reply {
         let call = self.calls.get(index as usize).filter(|it| it.kind == CallKind::Read);
         let Some(call) = call.filter(|_| reply.is_executed()) else { return reply };
@@ -354,8 +372,9 @@ impl<T> Route<T> {
             .filter(is_usable)
     }
 
-    /// Whether the node's own replica has yet to catch up with the last switch. Until then, other replicas may lack
-    /// this node's writes, so requests go only to the node's own replica.
+    /// Whether the node's own replica has yet to catch up with the last mode switch. If it missed that switch, it may
+    /// have writes of this node's clients that no other replica has. Requests then go only to the node's own replica,
+    /// so that the clients see those writes.
     fn may_have_late_writes(&self) -> bool {
         self.own_replica.as_ref().is_some_and(|own_replica| own_replica.epoch < Some(self.epoch))
     }
@@ -376,8 +395,8 @@ impl<T> Route<T> {
         let (me, placement) = (self.me, placement.filter(|placement| placement.is_open));
         self.epoch = placement.map_or(self.epoch, |it| it.epoch);
         self.is_switching = placement.is_some_and(|it| !it.is_settled);
-        // Forget the writes whose holder has left the placement. It has handed them over, or else they are lost, so no
-        // batch should wait for them.
+        // Forget the writes whose holder has left the placement. Either that replica has passed them on to the others,
+        // or they are lost. In both cases no batch should wait for them.
         self.recent_writes
             .retain(|write| placement.is_some_and(|it| it.role(write.holder).is_some()));
         let serving = placement.into_iter().flat_map(Placement::serving);
@@ -414,7 +433,8 @@ impl<T> Route<T> {
         self.add_pending(now, Pending { term: self.term, ..Pending::new(now, calls) }, out);
     }
 
-    /// Gives strong writes to other nodes a ticket from now on, so that they survive the loss of their replica.
+    /// From now on, gives tickets to strong writes that go to other nodes, so that they can be retried if their replica
+    /// is lost. `level` is the cluster's wire level; from level 28, batches also carry a term.
     pub(crate) fn use_tickets(&mut self, incarnation: u64, level: u8) {
         self.term = self.term.or((level >= LEVEL_28).then(Term::default));
         (self.incarnation, self.level) = (Some(incarnation), level);
@@ -426,16 +446,19 @@ impl<T> Route<T> {
         self.send(now, pending, out);
     }
 
-    /// Issues a batch's tickets when it is first sent to another node. A ticket is valid in only one epoch, and at
-    /// submission this node's table may still have had an older one.
+    /// Gives a ticket to each call but the independent reads, if the shard is in strong mode and has another replica at
+    /// which to retry.
+    ///
+    /// This happens when the batch is first sent to another node, and not when it is submitted. A ticket is valid in
+    /// only one epoch, and at submission this node's placement table may still have shown an older one.
     fn issue_tickets(&mut self, pending: &mut Pending<T>) {
         let is_useful = self.epoch.is_strong() && self.replicas.len() > 1;
         let Some(incarnation) = self.incarnation.filter(|_| is_useful) else { return };
         let mut open_tickets =
             Vec::from_iter(self.pending.values().filter_map(|it| it.first_ticket));
         open_tickets.sort_unstable_by_key(|it| it.number);
-        // The route uses the bitwise NOT of the node's sender id, because the node's own replica counts its tickets
-        // separately.
+        // The node's own replica numbers its tickets separately, under `Ticket::sender_of`. The route needs a different
+        // sender id, and uses the bitwise NOT of that one.
         let sender = (self.epoch, !Ticket::sender_of(self.me), incarnation);
         let mut next_ticket =
             self.tickets.issue(sender, pending.bytes > LARGE_BYTES, &mut open_tickets.into_iter());
@@ -460,14 +483,15 @@ impl<T> Route<T> {
         let answers_whole_batch = replies.len() == pending.calls.len()
             && (pending.unanswered, pending.returned) == (replies.len(), 0);
         let all_are = |refusal| replies.iter().all(|(_, it)| *it == Reply::Refused(refusal));
-        // The replies do not settle whether the writes were applied, and every call is safe to repeat.
+        // Whether the writes' outcome is still unknown after these replies, and every call is safe to repeat elsewhere.
         let stays_in_doubt = (pending.is_in_doubt || all_are(Refusal::Unknown))
             && replies.iter().all(|(_, it)| {
                 !it.is_executed() && !matches!(it, Reply::TicketExpired | Reply::Void(_))
             })
             && pending.calls.iter().all(is_repeatable);
         if answers_whole_batch && (all_are(Refusal::NoQuorum) || stays_in_doubt) {
-            // Another replica may have a quorum, a vote, or the reply that this one has lost in a restart.
+            // Another replica may do better: it may have a quorum or a vote, or still have the outcome that this one
+            // has lost in a restart.
             pending.is_in_doubt |= stays_in_doubt;
             pending.refused_by.push(from);
             let has_untried = self.replicas.iter().any(|it| !pending.refused_by.contains(it));
@@ -479,7 +503,7 @@ impl<T> Route<T> {
                 return;
             }
         }
-        // The replica has accepted the batch, so it holds the writes that the batch listed.
+        // The replica has accepted the batch, which proves that it has the recent writes that the batch listed.
         for write in
             self.recent_writes.iter_mut().filter(|write| pending.after.contains(&write.dot))
         {
@@ -487,7 +511,7 @@ impl<T> Route<T> {
         }
         self.record_reply(now, from, &pending, &replies);
         out.replies.reserve(replies.len());
-        // One replica has answered all calls at once, so its reads cannot be out of order.
+        // If the only replica that has the batch answers all of it in this message, its reads cannot be out of order.
         let is_final_reply = answers_whole_batch && pending.hedge.second.is_none();
         for (index, reply) in replies {
             if let Reply::Void(term) = reply
@@ -515,7 +539,7 @@ impl<T> Route<T> {
         }
     }
 
-    /// Converts a final reply to its outcome, and records that `from` holds its write.
+    /// Converts a final reply to its outcome. If the call has written, records that `from` has that write.
     fn record_outcome(&mut self, now: Time, from: NodeId, reply: Reply) -> Outcome {
         let outcome = reply.into_outcome(self.shard);
         if let Some((stamp, dot)) = outcome.last_write() {
@@ -524,11 +548,12 @@ impl<T> Route<T> {
         outcome
     }
 
-    /// Repeats the unanswered calls without their old tickets, once the replica has returned them all unexecuted.
+    /// Resends the returned calls without their old tickets. All other calls of the batch must have been answered.
     fn repeat_returned(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
         Arc::make_mut(&mut pending.calls).iter_mut().for_each(|call| call.ticket = None);
         if !pending.voided.is_empty() {
-            // The log has voided the old term, so no earlier attempt can be applied any more. The calls start afresh.
+            // The old term has ended, so the log can no longer apply any earlier attempt. The calls are no longer in
+            // doubt, and get the current term and new tickets.
             (pending.term, pending.was_forwarded, pending.is_in_doubt) = (self.term, false, false);
         }
         self.repeat_only(now, pending, |_| true, Refusal::Busy.into(), out);
@@ -548,7 +573,7 @@ impl<T> Route<T> {
         pending.awaits_copy |= matches!(why, Decline::Behind | Decline::Loading);
         match why {
             Decline::Behind => {
-                // The replica lacks recent writes, so stay with one that holds them.
+                // The replica lacks recent writes. Send requests to one that has them instead.
                 let mut holders = self.recent_writes.iter().rev().map(|write| write.holder);
                 self.pinned_replica =
                     holders.find(|node| *node != from && self.replicas.contains(node));
@@ -558,16 +583,18 @@ impl<T> Route<T> {
                 self.pinned_replica.take_if(|pinned_replica| *pinned_replica == from);
                 pending.refused_by.push(from);
                 let needs_space = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
-                // A replica in `unwritable_at` may only be short of space, and then still accepts deletes. So a batch
-                // that needs no space ignores that list, and gives up only once every replica has refused this very
-                // batch.
+                // A replica that is only short of space refuses writes that need space, but still accepts deletes. Such
+                // a replica is in `unwritable_at` too. A batch that needs no space therefore ignores that list, and
+                // gives up only once every replica has refused this very batch.
                 let has_no_replica_left = if needs_space {
                     self.writable_replicas().next().is_none()
                 } else {
                     self.replicas.iter().all(|it| pending.refused_by.contains(it))
                 };
                 if has_no_replica_left {
-                    // Retry the deletes without the other writes, unless they could overtake a write that is in doubt.
+                    // Fail the writes that need space, and retry the other calls, such as deletes, without them. If it
+                    // was the deletes that were refused, or if they could overtake a write that is in doubt, retry only
+                    // the reads.
                     let is_repeated: fn(&Call) -> bool = if needs_space && !pending.is_in_doubt {
                         |call| !Task::needs_space(&call.operation)
                     } else {
@@ -618,9 +645,9 @@ impl<T> Route<T> {
                 self.transfers.is_overdue(sent_at + REPLY_TIMEOUT, pending.progress_at, now)
             })
         };
-        // Remove one batch at a time. Sending a batch may issue tickets, and each of them tells the log to reject all
-        // tickets that are older than the oldest one in `pending`. So the other batches must stay in `pending`
-        // meanwhile.
+        // Take only one batch out of `self.pending` at a time. Sending it may issue tickets. Each new ticket names the
+        // oldest ticket in `self.pending`, and the log rejects all older ones from then on. If other batches were taken
+        // out as well, the log could reject their tickets.
         for id in Vec::from_iter(self.pending.iter().filter(is_due).map(|(id, _)| *id)) {
             let Some(pending) = self.pending.remove(&id) else { continue };
             match pending.target {
@@ -658,8 +685,9 @@ impl<T> Route<T> {
         }
     }
 
-    /// Records the progress of the work that old batches wait for: their execution at a peer, or data that a replica
-    /// needs before it accepts them. `is_overdue` extends a batch's timeouts while that work progresses.
+    /// Updates `progress_at` of the batches that have waited for half of `SEARCH_TIMEOUT`. A batch may wait for its
+    /// execution at a peer, or for data that a replica needs before it accepts the batch. While that work progresses,
+    /// `ShardTransfers::is_overdue` extends the batch's timeouts.
     fn record_progress(&mut self, now: Time) {
         let may_have_late_writes = self.may_have_late_writes();
         let old_batches = self
@@ -668,8 +696,10 @@ impl<T> Route<T> {
             .filter(|(_, it)| now.since(it.received_at) >= SEARCH_TIMEOUT / 2);
         for (id, pending) in old_batches {
             pending.progress_at = pending.progress_at.max(match pending.target {
-                // The replica holds the batch during the switch, and refuses it if the switch takes too long.
+                // During a mode switch the replica delays the batch, and refuses it by itself after `HELD_TIMEOUT`.
+                // Until then, the wait counts as progress.
                 Some((_, at)) if self.is_switching && now < at + HELD_TIMEOUT => Some(now),
+                // The batch is at a peer, or at two if it was hedged. They report the batches that they still work on.
                 Some((to, _)) if to != self.me => {
                     let second = pending.hedge.second.map(|it| self.transfers.pending_at(it, *id));
                     self.transfers.pending_at(to, *id).max(second.flatten())
@@ -692,8 +722,8 @@ impl<T> Route<T> {
         self.replicas.iter().filter(|node| !self.unwritable_at.contains_key(node))
     }
 
-    /// Resends the unanswered calls for which `is_repeated` holds, as a new batch. The other calls fail with `failure`,
-    /// or with `UNKNOWN` if they have a ticket and are in doubt.
+    /// Resends the unanswered calls that `is_repeated` selects, as a new batch. The other calls fail with `failure`, or
+    /// with `UNKNOWN` if they have a ticket and are in doubt.
     fn repeat_only(
         &mut self,
         now: Time,
@@ -706,8 +736,8 @@ impl<T> Route<T> {
         let (mut repeated, first_reply) = (Calls::default(), out.replies.len());
         for ((index, call), requester) in (0..).zip(pending.calls.iter()).zip(pending.requesters) {
             match requester {
-                // A later read of the same client is already answered. A retry of this call could see a newer state
-                // than that read did, so fail it.
+                // A later read of the same client is already answered. A retry of this earlier read could see a newer
+                // state than the later one did, so fail it.
                 Some(requester)
                     if pending
                         .read_progress
@@ -752,8 +782,8 @@ impl<T> Route<T> {
         }
     }
 
-    /// Ends the term `sent_in` of a call that has failed with `UNKNOWN`. The next request then makes the log reject
-    /// that term's writes.
+    /// Raises this node's term above `sent_in`, the term of a call that has failed with `UNKNOWN`. The next batch
+    /// carries the new term to the log, which then skips writes of the old one.
     fn end_term(&mut self, sent_in: Option<Term>) {
         if let Some((term, sent_in)) = self.term.as_mut().zip(sent_in) {
             term.give_up(sent_in);
@@ -789,11 +819,11 @@ impl<T> Route<T> {
         self.pending.insert(self.next_id, pending);
     }
 
-    /// Builds the message for `to`. It lists the recent writes that `to` is not known to hold.
+    /// Builds the message for `to`. Its field `after` lists the recent writes that `to` is not known to have.
     fn build_batch(&self, now: Time, id: u64, to: NodeId, pending: &Pending<T>) -> Batch {
         let elsewhere = self.recent_writes.iter().filter(|write| write.holder != to);
         let epoch = elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
-        // A batch that has waited here reports its age, including the time to the replica and back.
+        // From wire level 29, a batch that has waited at this node tells the replica how long, plus one round trip.
         let reports_age =
             pending.term.is_some() && self.level >= LEVEL_29 && now > pending.received_at;
         Batch {

@@ -3,8 +3,12 @@
 //! A batch consists of *calls*, each an encoded task. The replica executes all of them or *declines* the batch, which
 //! the route then retries, at another replica if it can.
 //!
-//! A batch lists its sender's recent writes at other replicas. If a read here could
-//! miss any of them, the batch waits briefly, so that clients read their own writes.
+//! Clients must read their own writes. Suppose that a node routes a write to replica A, and the client's next read to
+//! replica B, before gossip has brought the write there. The second batch lists the write's dot (`Batch::after`). B
+//! lets the batch wait briefly for that write, and declines it if the write does not arrive.
+//!
+//! The parameter `step` is the shard with the context of its current input. It is unrelated to `task.step`, which is
+//! what a task does.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -31,24 +35,24 @@ use crate::protocol::transfer::REPORT_INTERVAL;
 use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 
-/// The bit that distinguishes this service's tokens from those of the shard's other callers.
+/// The bit that distinguishes the tokens of routed calls from those of the shard's other callers.
 const TOKEN_MARK: u64 = 1 << 63;
 
 /// How long a batch waits for its sender's earlier writes, and how many batches may wait.
 const WAIT_TIME: Duration = Duration::from_millis(500);
 const WAITING_MAX: usize = 1_024;
 
-/// How long this replica waits to receive a write that it forwarded to another replica. This covers several gossip
-/// rounds, and is shorter than a route's search for a replica.
+/// How long an entry of `forwarded_writes` may delay its sender's batches. That is enough for several gossip rounds to
+/// bring the write, and ends before the sender's route gives up its search for a replica.
 const FORWARDED_TIME: Duration = Duration::from_secs(4);
 
 /// Replies are sent in messages of about this many bytes.
 const MESSAGE_BYTES: usize = 256 << 10;
 
-/// The longest reply to another node: it has to fit a frame.
+/// The longest reply to another node. It has to fit into one network frame.
 const FORWARDED_REPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 1_024;
 
-/// The routed requests in progress at one replica.
+/// Executes routed batches at one replica, and tracks those in progress.
 #[derive(Debug)]
 pub(super) struct Service {
     layout: Layout,
@@ -56,11 +60,14 @@ pub(super) struct Service {
     pub(super) is_serving: bool,
     /// The batches that wait for their senders' earlier writes, each with its arrival time and its sender.
     waiting_batches: VecDeque<(Time, NodeId, Batch)>,
-    /// Calls that the shard answers later.
+    /// The submitted calls whose outcomes the shard delivers later.
     open_calls: BTreeMap<Token, Caller>,
-    /// For each sending node, its last write that this replica has answered but does not hold, and the time of that
-    /// answer. This happens if the replica forwards a write to a voter that has already switched to eventual mode. The
-    /// sender assumes that this replica holds the write, so its next batches wait until the write arrives here.
+    /// For each sending node, its last write that this replica has answered but not yet received, and the time of that
+    /// answer.
+    ///
+    /// This happens during a switch. This replica, still in strong mode, forwards a write to a voter that is already in
+    /// eventual mode. The voter executes it locally, and only gossip brings it here. The sender assumes that the
+    /// replica that answered has the write, so its next batches must wait until the write arrives.
     forwarded_writes: BTreeMap<NodeId, (Dot, Time)>,
     /// When the senders were last notified that their batches are still in progress.
     reported_at: Time,
@@ -121,7 +128,8 @@ impl Service {
         }
     }
 
-    /// Takes this service's finished outcomes from the shard, and queues their replies.
+    /// Takes the finished outcomes of routed calls from the shard, and queues their replies. Now and then it also tells
+    /// the senders of unfinished batches that these are still pending, so that they do not time out.
     pub(super) fn collect(&mut self, shard: &mut Shard, outbox: &mut Vec<Outgoing>) {
         let finished = shard.answered().extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0);
         for (token, outcome) in finished.collect::<Vec<_>>() {
@@ -179,11 +187,12 @@ impl Service {
         let has_stale_read =
             || batch.is_some_and(|it| it.calls.iter().any(|call| call.kind == CallKind::StaleRead));
         let state = shard.replica_state();
+        // `Decline::Loading` stands for any reason why this replica cannot answer now, although another one might.
         match state.service {
             _ if !self.is_serving => Some(Decline::Moved),
             ServiceState::Halted | ServiceState::Wait(Wait::UnknownMode) => Some(Decline::Loading),
-            // These calls would be answered from a copy that lacks writes. Decline, since another replica may have a
-            // better copy.
+            // This replica lacks writes, and would answer from its own data: any call in eventual mode (`Local`), or a
+            // stale read in any mode. Another replica may be more up to date.
             service
                 if state.is_behind() && (has_stale_read() || service == ServiceState::Local) =>
             {
@@ -229,6 +238,7 @@ impl Service {
                 index += 1;
             }
         }
+        // This batch's order is fixed now. Tasks that are submitted after it may overtake it.
         step.shard.next_client();
     }
 
@@ -243,6 +253,7 @@ impl Service {
     ) -> Option<Outcome> {
         let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
         let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
+        // An unwritable node refuses all writes. One that is only short of disk space refuses those that add data.
         let shortage = || step.shortage.filter(|_| task.step.needs_space());
         if let Some(why) = step.unwritable.filter(|_| task.step.is_write()).or_else(shortage) {
             return Some(Outcome::failed(Failure::Unwritable(why.to_owned())));
@@ -305,17 +316,18 @@ fn decline_if_unwritable(step: &Step<'_>, sender: NodeId, batch: &Batch) -> Opti
     let shortage = || step.shortage.filter(|_| writes().any(|it| Task::needs_space(&it.operation)));
     let why = step.unwritable.filter(|_| writes().next().is_some()).or_else(shortage)?;
     if step.is_stopping && sender != step.shard.config().node {
-        // The node is only shutting down, so report no storage failure. The sender keeps trying, and finds the shard
-        // down once the last link has closed.
+        // The node refuses writes only because it is shutting down, so do not report a storage failure. After `Loading`
+        // the sender keeps trying. If no other replica answers, it reports the shard as down once its last link to one
+        // has closed.
         return Some(Decline::Loading);
     }
-    // Release 0.2.0 cannot decode this reason. Below level 22 the batch is accepted, and each such write fails by
-    // itself.
+    // Release 0.2.0 cannot decode `Decline::Unwritable`. So below level 22 the batch is accepted, and `submit` fails
+    // each such write separately.
     (step.shard.wire_level() >= LEVEL_22).then(|| Decline::Unwritable(why.to_owned()))
 }
 
-/// Whether this replica forwards requests and has links to voters, but has completed a handshake with none of them. It
-/// would then get no answer.
+/// Whether this replica forwards requests to voters and has links to some, but has completed a handshake with none of
+/// them (`is_open_to`). Its forwarded requests would then get no answer.
 fn is_unknown_to_voters(shard: &Shard) -> bool {
     let voters = || shard.peers().filter(|peer| shard.votes(*peer));
     shard.service() == ServiceState::Forward
@@ -323,8 +335,11 @@ fn is_unknown_to_voters(shard: &Shard) -> bool {
         && !voters().any(|voter| shard.is_open_to(voter))
 }
 
-/// Whether a read here, now or after a switch, could miss the sender's earlier writes. A strong read sees all writes of
-/// its epoch and of earlier epochs, but not writes made at replicas that are already in a later epoch.
+/// Whether a read here could miss the sender's earlier writes, which `batch.after` lists.
+///
+/// A strong read sees all writes of its epoch and of earlier ones, even if this replica has not received them. In any
+/// other case the replica must have them: in eventual mode, while it waits for a switch to strong mode, or if they were
+/// made in a later epoch than its own.
 fn lacks_earlier_writes(shard: &Shard, batch: &Batch) -> bool {
     let (epoch, is_local) = (shard.state().epoch(), shard.is_local());
     let sees_all_writes = !is_local && epoch.is_strong() && epoch >= batch.epoch;

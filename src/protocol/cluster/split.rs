@@ -178,7 +178,8 @@ impl Gather {
                     self.error = Some(Ok(Refused::TooMuch.into()));
                 }
             }
-            // Keep `UNKNOWN`: another shard's error would wrongly tell the client that nothing was changed.
+            // Keep an earlier `UNKNOWN`. That part may have been applied, and this shard's error would tell the client
+            // that nothing was changed.
             _ if self.error == Some(Err(Refusal::Unknown.into())) => {}
             error => self.error = Some(error),
         }

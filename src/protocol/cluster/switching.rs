@@ -24,8 +24,9 @@ pub(crate) fn refusal(overview: &Overview, order: &SwitchOrder) -> Option<Switch
     (!overview.table().clone().switch_to(order.to)).then_some(Switched::Underway)
 }
 
-/// Returns the members that a switch to strong mode would wait for: nodes with replicas that sent no report, or that
-/// another replica of the same shard cannot reach.
+/// Returns the members that a switch to strong mode would wait for. Those are the nodes that have a replica but sent no
+/// report, and the serving replicas that another serving replica of their shard cannot reach. Nodes that `order` leaves
+/// out, or that have left or were retired (`gone`), do not count.
 pub(crate) fn unreachable(
     overview: &Overview,
     reports: &Reports,
@@ -48,8 +49,8 @@ pub(crate) fn stuck_shards(overview: &Overview, reports: &Reports, to: Mode) -> 
     let replaces_voters = overview.level >= LEVEL_22;
     overview.shards_where(|shard, placement| {
         let is_done = placement.is_settled && overview.table().mode == to;
-        // A shard needs no quorum if it is still in the target mode, or if it is in eventual mode and can replace its
-        // lost voters there.
+        // A shard needs no quorum if it is already in the target mode. Nor does it need one in eventual mode from wire
+        // level 22, because it can then replace its lost voters.
         let can_switch = reports.serving(shard, placement).iter().any(|(_, report)| {
             report.has_quorum
                 || report.mode == to
@@ -72,8 +73,9 @@ pub(crate) fn begin(table: &mut Table, order: &SwitchOrder, level: u8) -> Option
     None
 }
 
-/// Whether the switch is complete. `settled_in` is the table version in which all shards had switched. All nodes that
-/// have reported must follow at least that version, and this node's serving replicas must be in the new mode.
+/// Whether the switch is complete. `settled_in` is the first version of the table in which all shards had switched.
+/// Every node that has reported must have at least that version, and this node's serving replicas must be in the new
+/// mode.
 pub(crate) fn is_complete(overview: &Overview, reports: &Reports, settled_in: u64) -> bool {
     let table = overview.table();
     let has_switched = |(shard, placement)| {

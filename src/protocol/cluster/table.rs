@@ -46,7 +46,8 @@ pub(crate) struct NodeEntry {
     pub(crate) is_draining: bool,
     /// Whether the node has no data directory.
     pub(crate) is_volatile: bool,
-    /// Until when the node counts as new, by its own clock. The node clears this itself. Present from wire level 23.
+    /// Set for a node that has joined a running cluster: the time, by its own clock, until which it counts as new (see
+    /// `Table::visitors`). The node clears this itself. Present from wire level 23.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) new_until: Option<WallTime>,
 }
@@ -65,7 +66,8 @@ pub(crate) struct Placement {
     pub(crate) epoch: Epoch,
     /// The version of the table that last changed this placement.
     pub(crate) changed_in: u64,
-    /// The version of the table that last restarted the shard without data, if any.
+    /// The version of the table that last restarted the shard without data, if any. That happens when all of its
+    /// replicas were in memory, and their nodes are gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) emptied_in: Option<u64>,
 }
@@ -98,8 +100,9 @@ impl Table {
             .is_some_and(|it| !(it.is_draining || self.is_durable && it.is_volatile))
     }
 
-    /// Returns the *visitors*: new nodes, which may leave again soon and so must not hold any shard's majority. If at
-    /// least half of the nodes are new, the cluster was scaled out, and the result is empty.
+    /// Returns the *visitors*: nodes that have joined recently. They may leave again soon, and so must not hold the
+    /// majority of any shard's replicas. If at least half of the nodes are new, the cluster is assumed to have been
+    /// scaled out, and the result is empty.
     pub(crate) fn visitors(&self) -> BTreeSet<NodeId> {
         let eligible = self.nodes.keys().filter(|node| self.takes_replicas(**node));
         let (new, old): (BTreeSet<NodeId>, _) =
@@ -113,7 +116,7 @@ impl Table {
         nodes.filter(|node| self.takes_replicas(*node) && placement.role(*node).is_none())
     }
 
-    /// Whether all shards have been assigned and opened.
+    /// Whether all shards have been assigned to nodes, and have begun to take requests (`Placement::is_open`).
     pub(crate) fn is_formed(&self) -> bool {
         !self.shards.is_empty() && self.shards.iter().all(|it| it.is_open)
     }
@@ -128,9 +131,9 @@ impl Table {
         !self.shards.is_empty() && self.shards.iter().all(Placement::is_at_rest)
     }
 
-    /// Asks all shards to switch. Returns false, and changes nothing, if a switch to eventual mode must finish first.
-    /// During that switch a shard may still be in strong mode, and would wrongly count as having completed the new
-    /// switch.
+    /// Asks all shards to switch to `mode`. Returns false, and changes nothing, if `mode` is strong and a switch to
+    /// eventual mode is still running. A shard that has not made that switch yet is still in its old strong epoch, and
+    /// would wrongly count as having completed the new switch.
     pub(crate) fn switch_to(&mut self, mode: Mode) -> bool {
         if mode != self.mode {
             if mode == Mode::Strong && self.settled_mode().is_none() {

@@ -25,8 +25,9 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// Creates the template. `launch` holds the control shard's start-up settings. Data replicas share them, except
-    /// that the placement table decides who their members are (`is_placed`).
+    /// Creates the template. `launch` has the control shard's start-up settings, which the data replicas use too, with
+    /// three exceptions. The placement table decides who their members are (`is_placed`), they take no initial number
+    /// of voters, and their start time does not count when voters are chosen.
     pub(crate) fn new(layout: Layout, launch: Launch, clock: Clock, levels: Levels) -> Self {
         let launch = Launch { is_placed: true, initial_voters: None, started: None, ..launch };
         Self { layout, launch, clock, levels }
@@ -51,8 +52,8 @@ impl Template {
     }
 }
 
-/// Creates an empty shard. If the node has a journal, also returns the initial records, and `random` chooses the
-/// incarnation.
+/// Creates an empty shard. If the node has a journal, also returns the initial records, and derives the shard's
+/// incarnation from `incarnation_seed`, which must be random.
 pub(crate) fn empty_shard(config: Config, has_journal: bool, random: u32) -> (Shard, Output) {
     if !has_journal {
         return (Shard::new(config), Output::default());

@@ -57,7 +57,8 @@ pub(crate) fn troubles(overview: &Overview, reports: &Reports) -> BTreeMap<Troub
     all
 }
 
-/// Whether no move or switch is running or due, every live node follows the table, and no shard has a trouble.
+/// Whether no move or switch is running or due, every live node has the replicas that the table assigns to it, and no
+/// shard has a trouble.
 pub(crate) fn is_at_rest(overview: &Overview, reports: &Reports) -> bool {
     overview.is_stable()
         && overview
@@ -76,7 +77,7 @@ fn shard_troubles(
 ) -> Vec<Trouble> {
     let (up, gone) = (&overview.up, &overview.gone);
     let is_lost = placement.is_lost(gone);
-    // The planner's next step would reset the shard.
+    // The planner's next step would restart the shard without data, which closes it to requests at first.
     let is_emptied =
         is_lost && overview.planned_table(up).placement(shard).is_some_and(|it| !it.is_open);
     let copies = placement.serving().filter(|node| !gone.contains(node)).count();

@@ -1,6 +1,7 @@
 //! Property and example tests of the planner, in which every move completes at once.
 //!
-//! A *resting* node has shut down cleanly. A *visitor* has joined recently and may be temporary.
+//! A resting node has shut down cleanly. A *visitor* has joined recently and may be temporary, which its entry shows by
+//! `new_until`. A node's *load* is its number of replicas, and its *flag* is its `--consistency` option.
 
 use proptest::prelude::*;
 
@@ -138,6 +139,8 @@ fn the_last_replica_of_a_shard_stays_in_the_table() {
     assert_eq!(table.shards, before);
 }
 
+/// The mode follows the nodes' flags once a majority has the same one. After that, the same flag no longer counts, so
+/// that it does not undo a later `quorumor mode` command.
 #[test]
 fn a_changed_flag_switches_once_and_only_with_a_majority() {
     let layout = Layout::new(2, 3).unwrap();
@@ -157,16 +160,17 @@ fn a_changed_flag_switches_once_and_only_with_a_majority() {
         table.mode
     };
     let strong = Some(Mode::Strong);
-    // Repeating the applied flag requests nothing. Once most nodes have run without it, a majority can request it
-    // again.
+    // The table has already applied the flag `strong`, so restarts with it request nothing. Then all nodes restart
+    // without it. After that it counts as a new request, which needs two of the three nodes.
     for (node, flag) in [(0, strong), (2, strong), (0, None), (1, None), (2, None), (0, strong)] {
         assert_eq!(restart(node, flag), Mode::Eventual);
     }
     assert_eq!(restart(1, strong), Mode::Strong, "the previous starts did not have the flag");
 }
 
-/// Node `b` hands its replica to `c`, in a late and in an early stage of that move. Then node `lost` departs, so the
-/// shard needs both `b` and `c`.
+/// Node `b` hands its replica to `c`. The first case is late in that move, and the second early. Then node `lost`
+/// departs, so the shard needs both `b` and `c`. The move must be revised: `kept` becomes a joining replica that
+/// replaces nobody.
 #[test]
 fn a_move_deletes_no_replica_of_a_shard_that_has_lost_one() {
     let [a, b, c, lost] = [1, 2, 3, 4].map(NodeId);
@@ -197,7 +201,7 @@ fn durable_replicas_never_move_to_an_in_memory_node() {
     assert_eq!(loads(&table), [3, 0, 3]);
 }
 
-/// Resting nodes lose their replicas only where the shard can serve and another node can take a copy.
+/// A shard drops a resting node's replica only if it can serve without it, and a spare node can take a new copy.
 #[test]
 fn resting_nodes_lose_replicas_only_where_that_is_safe() {
     let layout = Layout::new(12, 3).unwrap();
@@ -219,7 +223,8 @@ fn resting_nodes_lose_replicas_only_where_that_is_safe() {
     }
 }
 
-/// A switch to strong mode drops absent replicas, but never a shard's last ones, and restores the copies.
+/// During a switch to strong mode, shards drop their replicas on absent nodes, unless they have no others. The planner
+/// then begins moves to replace them.
 #[test]
 fn a_switch_leaves_out_absent_nodes() {
     let layout = Layout::new(12, 2).unwrap();
@@ -239,6 +244,8 @@ fn a_switch_leaves_out_absent_nodes() {
     assert!(table.shards.iter().any(Placement::is_moving));
 }
 
+/// Node 0 is resting, and node 1 is about to stop too. Only the shards on both nodes would lose their quorum, so only
+/// they drop node 0's replica.
 #[test]
 fn a_stopping_node_removes_resting_replicas_only_from_its_own_shards() {
     let layout = Layout::new(12, 3).unwrap();

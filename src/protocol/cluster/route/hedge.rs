@@ -1,8 +1,11 @@
 //! Hedged requests: in strong mode, sends a batch to a second replica while the first is silent.
 //!
-//! A batch is hedged only if all its calls are safe to repeat: reads, and writes with a *ticket*, an id that the log
-//! applies at most once. The first result wins. A call is refused only once both replicas have refused it, because the
-//! other may still commit it.
+//! A call is one encoded task, and a `Pending` is a batch of calls that is not fully answered. Its `target` is the
+//! replica that got it first, with the time at which it was sent.
+//!
+//! A batch is hedged only if all its calls are safe to repeat: reads, and writes with a ticket, which the log applies
+//! at most once. A call's first result is passed on. A refusal is passed on only once both replicas have refused the
+//! call, because the other may still commit it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,8 +19,8 @@ use crate::protocol::model::time::Time;
 use crate::protocol::transfer::{Kind, LARGE_BYTES};
 use crate::protocol::wire::outcome::Refusal;
 
-/// How long a silent replica gets no requests after the second one has answered instead. This is about the time until a
-/// dead link closes.
+/// How long the silent replica gets no requests after the second replica has answered in its place. This is about the
+/// time until a dead link closes.
 const SILENT_PAUSE: Duration = Duration::from_secs(2);
 
 /// A batch's hedging state.
@@ -25,7 +28,7 @@ const SILENT_PAUSE: Duration = Duration::from_secs(2);
 pub(super) struct Hedge {
     /// Whether hedging was already attempted. A batch is hedged at most once.
     pub(super) was_attempted: bool,
-    /// The replica that has the batch besides its target.
+    /// The second replica to which the batch was sent, if any.
     pub(super) second: Option<NodeId>,
     /// The calls that only one of the two replicas has refused, by index, each with that replica and its reply.
     refusals: BTreeMap<u32, (NodeId, Reply)>,
@@ -40,10 +43,12 @@ impl<T> Pending<T> {
     /// Returns the reply if it is final for its call. Returns `None` for a call that is already answered, and for the
     /// first refusal of a hedged call, which is only recorded.
     pub(super) fn final_reply(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<Reply> {
+        // An answered call has no requester any more.
         self.requesters.get(index as usize)?.as_ref()?;
         if reply.is_executed() || self.hedge.second.is_none() {
             return Some(reply);
         }
+        // `Unknown` means that this replica may have proposed the call, so the call may still take effect.
         self.is_in_doubt |= reply == Reply::Refused(Refusal::Unknown);
         if self.hedge.refusals.remove(&index).is_some_and(|(by, _)| by != from) {
             return Some(reply);
@@ -54,7 +59,8 @@ impl<T> Pending<T> {
 }
 
 impl<T> Route<T> {
-    /// Hedges the batches that have had no reply at all for too long.
+    /// Hedges the batches that have had no reply at all for too long. Also sets `hedges_soon`, which asks for an early
+    /// tick, if another batch has waited for half that time.
     pub(super) fn hedge(&mut self, now: Time, out: &mut Routed<T>) {
         // While a large reply is arriving, other replies may be queued behind it, so silence proves nothing.
         if self.pending.is_empty() || self.transfers.is_receiving(&[Kind::Reply], now) {
@@ -63,6 +69,7 @@ impl<T> Route<T> {
         }
         let delay = self.hedge_delay.limit(self.transfers.queue_delay(now));
         let is_silent_for = |pending: &Pending<T>, delay| {
+            // A call that came back unexecuted (`returned`) counts as a reply too.
             let has_no_reply = (pending.unanswered, pending.returned) == (pending.calls.len(), 0);
             self.epoch.is_strong()
                 && !pending.hedge.was_attempted
@@ -92,8 +99,9 @@ impl<T> Route<T> {
         }
     }
 
-    /// Pauses the first replica if the second has answered instead. Otherwise feeds the reply time of a small batch of
-    /// writes into the hedging delay.
+    /// Learns from the `replies` to a batch. If the second replica has executed a call, the silent first one gets no
+    /// requests for a while. If the first replica has answered a small batch with writes (it has tickets), its reply
+    /// time goes into the estimate of the delay before hedging.
     pub(super) fn record_reply(
         &mut self,
         now: Time,
@@ -110,8 +118,10 @@ impl<T> Route<T> {
         }
     }
 
-    /// Stops waiting for `node`, which has declined, refused or lost the batch. Returns the batch for a retry, unless
-    /// it was hedged. Then the remaining replica becomes the only target, and its recorded refusals become final.
+    /// Stops waiting for `node`, which has declined or refused the batch, or has lost its link.
+    ///
+    /// If only `node` had the batch, returns it for a retry. If the batch was hedged, returns `None`: the other replica
+    /// becomes the only target, and any refusals that it has already sent become final.
     pub(super) fn end_attempt(
         &mut self,
         now: Time,

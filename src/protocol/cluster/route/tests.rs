@@ -1,7 +1,12 @@
 //! Scenario tests of a single `Route` at node 0, whose shard has replicas on nodes `A` and `B`.
 //!
-//! A call is given as (client id, kind), and its requester is its index in the batch. So an entry of `out.replies` is
+//! A *call* is one encoded task, and the route sends calls in batches. Here a call is given as (client id, kind). Its
+//! *requester*, the tag that comes back with its outcome, is its index in the batch. So an entry of `out.replies` is
 //! (call index, outcome).
+//!
+//! A replica *declines* a batch if it executes none of it. A write is *in doubt* if a replica may have proposed it
+//! without reporting the outcome. In strong mode a batch is *hedged*: sent to a second replica too while the first is
+//! silent.
 
 use super::*;
 use crate::protocol::cluster::table::Role;
@@ -71,6 +76,8 @@ fn a_declined_batch_goes_to_the_next_replica_and_its_old_id_is_ignored() {
     assert!(harness.out.send.is_empty() && harness.out.replies.is_empty());
 }
 
+/// Client 1's write may have been applied, so neither it nor the read before it is repeated. Client 2 only reads, so
+/// its call goes to `B`.
 #[test]
 fn after_a_lost_link_only_independent_reads_are_repeated() {
     let mut harness = RouteHarness::new();
@@ -84,8 +91,8 @@ fn after_a_lost_link_only_independent_reads_are_repeated() {
     assert_eq!((to, batch.calls.len()), (B, 1));
 }
 
-/// A write is made at `A`, and then `B` becomes the preferred replica. The next batch lists that write. `B` declines
-/// the batch as `Behind`, so the route stays with `A`.
+/// A write is made at `A`, and then `B` becomes the preferred replica. The next batch lists that write in `after`, for
+/// `B` to wait for. `B` lacks it and declines the batch as `Behind`, so the route stays with `A`.
 #[test]
 fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
     let mut harness = RouteHarness::new();
@@ -130,6 +137,8 @@ fn strong_harness() -> (RouteHarness, Batch) {
     (harness, batch)
 }
 
+/// `A` is lost, so both writes go to `B` with the same tickets. `B` refuses the second one. But `A` may have proposed
+/// it, so its client gets `UNKNOWN` instead of the refusal.
 #[test]
 fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
     let (mut harness, first) = strong_harness();
@@ -149,6 +158,8 @@ fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
     );
 }
 
+/// `A` hands the second write back unexecuted (`TicketUnused`). The route sends it again, without a ticket, but only
+/// once the first write has its outcome.
 #[test]
 fn write_with_an_unused_ticket_is_retried_after_earlier_writes() {
     let (mut harness, first) = strong_harness();
@@ -181,7 +192,7 @@ fn ticket_has_the_epoch_at_forwarding_time() {
     }
 }
 
-/// Covers every pair of outcomes of the two attempts, in either order.
+/// The batch goes to both replicas. The test tries every pair of outcomes of the two attempts, in either order.
 #[test]
 fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
     const OUTCOMES: [&str; 5] = ["done", "refused", "unknown", "declined", "lost"];
@@ -246,8 +257,9 @@ fn a_read_is_not_repeated_after_a_later_one_of_its_client_was_answered() {
     }
 }
 
-/// The batch is hedged, so both replicas answer it. `B` is first to answer one of client 1's reads (calls 0 and 1). So
-/// `A`'s answer to call 1 is not used, while its answer to client 2 is.
+/// The batch is hedged, so both replicas answer it. Their data may differ, so a client whose reads were answered by
+/// both could see the data go back in time. `B` is first to answer one of client 1's reads (calls 0 and 1). So `A`'s
+/// answer to call 1 is not used, while its answer to client 2 is.
 #[test]
 fn two_replicas_never_share_the_reads_of_one_client() {
     let mut harness = RouteHarness::new();
@@ -271,7 +283,8 @@ fn two_replicas_never_share_the_reads_of_one_client() {
 }
 
 impl RouteHarness {
-    /// Submits a `SET` for each `true`, and a write that adds no data for each `false`.
+    /// Submits a `SET` for each `true`. For each `false` it submits an empty write, which needs no disk space and so
+    /// stands for a delete.
     fn submit_writes(&mut self, needs_space: &[bool]) {
         let mut all = Calls::default();
         for (index, needs_space) in needs_space.iter().enumerate() {
