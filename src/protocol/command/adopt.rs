@@ -1,22 +1,25 @@
 //! Applies orphans as new writes, for `quorumor orphans --apply`.
 //!
 //! An *orphan* is a cell that a returning member wrote while it was away, and that could not merge by its stamp. It
-//! stays hidden until the operator applies it. That sends a `Step::Adopt`, which this file executes, key by key:
+//! stays hidden until the operator applies it. The member then submits a task whose body is `Step::Adopt`. This file
+//! executes that task, key by key:
 //!
 //! 1. `MergedOrphans::merge` merges the key's orphans with each other, as gossip would have.
 //! 2. `plan` compares the result with the key's current content, and finds the fields to write and any conflict. It
 //!    skips values that the key already has, so applying the same orphans again changes nothing.
 //! 3. `write` writes those fields under a new stamp.
 //!
-//! The step reads only visible cells, because all voters must get the same result, and they collect tombstones at
-//! different times. It therefore cannot distinguish a deleted key or field from one that never existed.
+//! In strong mode every voter executes the task, and all must get the same result. Voters collect tombstones at
+//! different times, so the task ignores tombstones and reads only visible cells. It therefore cannot distinguish a
+//! deleted key or field from one that never existed.
 //!
-//! Counters need special care. A *count* is the cell with one origin's running total of increments, so an orphaned
-//! count may include increments from before its writer left. The cluster may since have deleted those, or included them
-//! in a string or a *merged count*, the cell into which a fold adds up the counts of finished origins. Applying the
-//! orphan would then add them again.
+//! Counters need special care, because an increment is not stored as a difference. A *count* is the cell with one
+//! origin's running total. Suppose that node A adds 100 to a counter, leaves, and adds 5 while it is away. Its orphan
+//! is then a count of 105, and applying it is safe if it replaces the cluster's count of 100. But that cell may be
+//! gone: a `DEL` or `SET` may have superseded it, or a fold may have added it to a *merged count*, the total of the
+//! finished origins (a "sum" in ARCHITECTURE.md). Applying the orphan would then add the 100 again.
 //!
-//! The *whole-key* cell of a key holds its string, or the tombstone of a `DEL`. It supersedes the key's older cells.
+//! The *whole-key* cell of a key stores its string, or the tombstone of a `DEL`. It supersedes the key's older cells.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +41,7 @@ pub(crate) struct OrphanedKey<'a> {
     #[serde(borrow)]
     pub(crate) key: Argument<'a>,
     pub(crate) cells: Vec<(Stamp, Field, Content)>,
-    /// From wire level 23.
+    /// What the orphans' writers had seen. Present from wire level 23.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) history: Option<History>,
 }
@@ -46,28 +49,30 @@ pub(crate) struct OrphanedKey<'a> {
 /// The causal history of a key's orphans.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct History {
-    /// The dot of each orphan. The new cells record it as their source, so that another member with the same orphan
-    /// recognizes it as applied.
+    /// The dot of each orphan, in the order of `OrphanedKey::cells`. A cell that is made from an orphan records that
+    /// dot as its *source*. If another member has the same orphan and applies it later, the source shows that this has
+    /// already been done.
     pub(crate) dots: Vec<Dot>,
-    /// The writes to the key that the orphans' writers had seen. These never count as newer than the orphans, whatever
-    /// their stamps.
+    /// The dots of the writes to the key that the orphans' writers had seen. The orphans came after these writes, and
+    /// so never conflict with them, whatever their stamps.
     pub(crate) seen: Seen,
 }
 
-/// Why a key's orphans are not applied. The step answers with the variant's number, or with nil for a key that it
-/// applied or skipped as reserved.
+/// Why a key's orphans are not applied. The task's answer for that key is the variant's number. It is nil for a key
+/// that was applied, or skipped because it is reserved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Conflict {
     /// The orphans would replace a newer write.
     Newer = 1,
     /// The key's current type differs from that of the orphans.
     OtherType = 2,
-    /// A newer string or a merged count may include part of the orphaned count, or a delete may have removed that part.
+    /// The orphan is a count, and its earlier increments may since have been deleted, or included in a newer string or
+    /// a merged count. Applying it could add them again.
     Counter = 3,
 }
 
 impl Conflict {
-    /// Decodes the conflict that the step reported for one key, if any.
+    /// Decodes the task's answer for one key. Returns `None` if it reports no conflict.
     pub(crate) fn of(answer: &Answer) -> Option<Self> {
         let all = [Self::Newer, Self::OtherType, Self::Counter];
         all.into_iter().find(|conflict| *answer == Answer::Integer(*conflict as i64))
@@ -81,6 +86,7 @@ pub(super) fn perform(
     keys: &[OrphanedKey<'_>],
     overwrites: bool,
 ) -> Result<Answer, Refused> {
+    // Let the reads below see this task's own earlier writes.
     cx.stage();
     let answers = keys.iter().map(|OrphanedKey { key, cells, history }| {
         if is_reserved(key) {
@@ -103,13 +109,13 @@ pub(super) fn perform(
 struct MergedOrphans<'a> {
     /// The stamp and content of each orphan, by `canonical_field`.
     cells: BTreeMap<Field, (Stamp, &'a Content)>,
-    /// The type of the newest value; `None` if the orphans only delete or change the TTL.
+    /// The type of the newest orphan that has a value. `None` if the orphans only delete, or change the TTL.
     kind: Option<Kind>,
     /// The dot of each orphan, by `canonical_field`. Empty below wire level 23.
     dots: BTreeMap<Field, Dot>,
     /// The writes to the key that the orphans' writers had seen. `None` below wire level 23.
     seen: Option<&'a Seen>,
-    /// The sequence number of each writer's last orphan.
+    /// The sequence number of each writer's last orphan. A writer has seen all its own writes up to that one.
     last_seq_by_writer: BTreeMap<Origin, u64>,
 }
 
@@ -125,8 +131,9 @@ struct Plan {
 
 impl<'a> MergedOrphans<'a> {
     fn merge(orphans: &'a [(Stamp, Field, Content)], history: Option<&'a History>) -> Self {
-        // The newest `SET` or `DEL` among the orphans supersedes the older ones. `floor` returns the stamp that it must
-        // exceed to supersede a cell: the start stamp of a count, or any other cell's own stamp.
+        // The newest `SET` or `DEL` among the orphans supersedes the older orphans. To decide which are older, `floor`
+        // returns a cell's own stamp or, for a count, its *start stamp*: the stamp at which its origin began the
+        // running total. End markers, which only record that the key expired, are dropped too.
         let whole_key_orphans = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
         let whole_key_stamp = whole_key_orphans.map(|(stamp, ..)| *stamp).max();
         let mut surviving: Vec<_> = orphans
@@ -136,16 +143,16 @@ impl<'a> MergedOrphans<'a> {
                     && Some(floor(role_of(field), *stamp, content)) >= whole_key_stamp
             })
             .collect();
-        // Of several orphans for one field, the map below keeps the last. So sort by stamp, but put the adds of set
-        // members at the end: an add wins over a removal, whatever the stamps.
+        // If several orphans have the same field, the map `cells` keeps the one that comes last. So sort by stamp, but
+        // put the adds of set members at the end: an add wins over a removal, whatever the stamps.
         surviving.sort_by_key(|(stamp, field, content)| {
             (role_of(field) == Role::Set && content.value().is_some(), *stamp)
         });
         let values = surviving.iter().filter(|(.., content)| content.value().is_some());
         let newest = values.filter_map(|(stamp, field, _)| Some((*stamp, kind_of(field)?))).max();
         let kind = newest.map(|(_, kind)| kind);
-        // Concurrent writers may have left values of several types, of which only the newest type was visible. Values
-        // of the other types become tombstones.
+        // Concurrent writers may have left values of several types in the key. Clients saw only the type of the newest
+        // value, so values of the other types become tombstones.
         let cells = surviving.into_iter().map(|(stamp, field, content)| {
             let is_hidden = kind_of(field).is_some_and(|field_kind| Some(field_kind) != kind);
             (
@@ -174,9 +181,12 @@ impl<'a> MergedOrphans<'a> {
         }
     }
 
-    /// Returns `stamp`, the stamp of the visible cell in `field`, if that cell can conflict with the orphans. It cannot
-    /// in two cases: the orphans' writers had seen the cell, or an earlier `Adopt` made the cell from an orphan that
-    /// they had seen or written.
+    /// Takes the `stamp` of the visible cell in `field`, and returns it if that cell can conflict with the orphans.
+    /// Returns `None` if the orphans come after the cell, which is so in two cases:
+    ///
+    /// - The orphans' writers had seen the cell.
+    /// - An earlier `Adopt` made the cell from another orphan, which these writers had seen or written. The cell then
+    ///   has a new stamp, but its content is older than these orphans.
     fn stamp_if_unseen(&self, view: VisibleKey<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
         let writers_saw = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
@@ -189,7 +199,8 @@ impl<'a> MergedOrphans<'a> {
 
     /// Whether the key already contains this orphan, or a later version of its count.
     fn is_applied(&self, view: VisibleKey<'_>, field: &Field, content: &Content) -> bool {
-        // A count keeps growing, so its value does not show whether it includes the orphan. Its dot does.
+        // The value of a count does not show whether it includes the orphan, because later increments change it. So for
+        // an origin's own, unmerged count, look for the orphan's dot. For anything else, compare the values.
         let is_writers_own_count =
             |dot: &&Dot| *field == role::count_field(dot.origin) && content.value().is_some();
         match self.dots.get(field).filter(is_writers_own_count) {
@@ -202,16 +213,17 @@ impl<'a> MergedOrphans<'a> {
         }
     }
 
-    /// Whether applying the orphaned count `content` could add increments that were already merged or deleted, or would
-    /// hide a non-numeric string.
+    /// Whether applying the orphaned count `content` could add increments again that were merged or deleted (see the
+    /// module's example). Also true if it would add a count to a key whose string is not a number.
     fn may_double_count(view: VisibleKey<'_>, field: &Field, content: &Content) -> bool {
         let is_not_a_number = |(text, _)| integer(text).is_none();
         match view.cell(field) {
             _ if role::is_merged_count(content) => true,
-            // The orphan replaces an earlier version of the same count, which is safe unless that version is merged.
+            // The key has an earlier version of this count, which the orphan replaces. That is safe, unless a fold has
+            // turned that version into a merged count.
             Some((value, _)) => role::is_merged_count(&Content::from(value)),
-            // The key has no version of this count. That is safe only if the orphan is the count's first version,
-            // because earlier ones must have been deleted or merged.
+            // The key has no version of this count. If the orphan's total includes earlier increments, the cluster may
+            // have deleted or merged those. So only a count that began with the orphan's own write is safe.
             None => {
                 !role::is_first_count(content)
                     || view.cell(&Field::whole_key()).is_some_and(is_not_a_number)
@@ -226,7 +238,7 @@ impl<'a> MergedOrphans<'a> {
             .iter()
             .filter(|(field, (_, content))| !self.is_applied(view, field, content));
         let changes: Vec<_> = changes.collect();
-        // The visible cells that are not copies of orphans.
+        // The key's visible cells, except those that an orphan would only rewrite with the same value.
         let other_cells = || {
             view.cells().filter(|(field, value, _)| {
                 let orphan = self.cells.get(&canonical_field(field));
@@ -244,7 +256,9 @@ impl<'a> MergedOrphans<'a> {
             fields: self.cells.keys().cloned().collect(),
             conflict,
         };
-        // An orphaned `SET` or `DEL` replaces the whole key, so it conflicts with a newer write to any field.
+        // An orphaned `SET` or `DEL` replaces the whole key, so it conflicts with a newer write to any field. But if an
+        // earlier `Adopt` has applied that orphan, the key is not replaced again, and the other orphans are checked one
+        // by one below.
         let whole_key_field = Field::whole_key();
         let is_whole_key_applied = view
             .source_orphan(&whole_key_field)
@@ -257,18 +271,19 @@ impl<'a> MergedOrphans<'a> {
                 replace_key((newest_unseen_stamp() > Some(*stamp)).then_some(Conflict::Newer))
             };
         }
-        // Any other orphan conflicts with a newer write to its own field. TTLs and counts have stricter rules.
+        // Any other orphan conflicts with a newer write to its own field. There are two stricter rules: an orphaned TTL
+        // conflicts with a newer write to any field, and a count conflicts if it may be counted twice.
         let unseen_stamp_of = |field: &Field| {
             visible_cell(view, field)
                 .and_then(|(_, stamp)| self.stamp_if_unseen(view, field, stamp))
         };
         let conflict = changes.iter().find_map(|(field, (stamp, content))| match role_of(field) {
             Role::Deadline => (newest_unseen_stamp() > Some(*stamp)).then_some(Conflict::Newer),
-            // From wire level 23, the orphans' history allows an exact check of a count.
+            // From wire level 23 the orphans have a `History`, and a count gets the precise check.
             Role::Count if self.seen.is_some() && content.value().is_some() => {
                 Self::may_double_count(view, field, content).then_some(Conflict::Counter)
             }
-            // Without the history, assume that a string which is newer than the count's start includes the count.
+            // Without a `History`, assume that a string which is newer than the count's start stamp includes the count.
             Role::Count
                 if unseen_stamp_of(&Field::whole_key())
                     > Some(floor(Role::Count, *stamp, content)) =>
@@ -278,8 +293,9 @@ impl<'a> MergedOrphans<'a> {
             _ => (unseen_stamp_of(field) > Some(*stamp)).then_some(Conflict::Newer),
         });
         if view.kind().zip(self.kind).is_some_and(|(current, orphaned)| current != orphaned) {
-            // The orphans' writer may have emptied the key before it gave the key another type. Then every current
-            // element has an orphan that removes it, and the change of type is no conflict.
+            // The key has another type than the orphans, so they must replace it. That is no conflict if their writer
+            // emptied the key first, for example by removing every member of a set before it created a hash there. Each
+            // current element then has an orphan that removes it.
             let is_emptied = view.cells().all(|(field, ..)| {
                 kind_of(&field).is_none() || self.cells.contains_key(&canonical_field(&field))
             });
@@ -289,11 +305,11 @@ impl<'a> MergedOrphans<'a> {
         Plan { replaces_key: false, fields, conflict }
     }
 
-    /// Carries out `plan`. Writes values before removals, so that a key that keeps elements never looks empty, which
-    /// would remove its TTL.
+    /// Carries out `plan`. Writes values before removals: otherwise the key could look empty in between, and would lose
+    /// its TTL.
     ///
-    /// Each new cell records the dot of its orphan as its `source`, by which a later `Adopt` recognizes the orphan as
-    /// applied.
+    /// Each new cell records the dot of its orphan as its source (`with_source`), by which a later `Adopt` recognizes
+    /// the orphan as applied.
     fn write(&self, cx: &mut Execution<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
         if plan.replaces_key {
             let whole_key_orphan = self.cells.get(&Field::whole_key());
@@ -302,6 +318,8 @@ impl<'a> MergedOrphans<'a> {
             let source = self.dots.get(&Field::whole_key()).copied();
             cx.with_source(source, |cx| cx.put(key, Field::whole_key(), content));
         } else if self.kind.is_some() {
+            // The orphans may create the key. If it is absent or expired, first make sure that no expired content or
+            // old TTL returns with them. The cell that does this gets the oldest orphan as its source.
             let oldest = self.cells.iter().min_by_key(|(_, (stamp, _))| *stamp);
             let source = oldest.and_then(|(field, _)| self.dots.get(field).copied());
             cx.with_source(source, |cx| cx.prepare_new_key(key));
@@ -319,7 +337,7 @@ impl<'a> MergedOrphans<'a> {
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
             Some(Some(value)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(value)),
-            // The orphan is a `PERSIST`. This call only removes the TTL.
+            // The orphan is a `PERSIST`. Despite its name, this call only removes the TTL.
             Some(None) => cx.on_key_emptied(key),
             _ => {}
         }
@@ -347,10 +365,11 @@ fn write_element(
             let operation = Operation::Sets(change(Argument(key), vec![Argument(member)]));
             operation::perform_in_any_mode(cx, &operation)?;
         }
-        // Write the count without its start stamp, so that it starts at this write. With its old start stamp it would
-        // be superseded by a string or whole-key tombstone that this step writes, or by an earlier one.
+        // Write the count without its old start stamp, so that it starts at this write. Otherwise any string or
+        // whole-key tombstone with a higher stamp would supersede it, including one that this task writes.
         (None, Some(value)) if role_of(field) == Role::Count => {
-            // If the field holds a merged count, that includes other origins' increments, so add the orphan to it.
+            // If the field has a merged count, overwriting it would lose other origins' increments. So add the orphan
+            // to it.
             let merged =
                 cx.read(key, |view| view.cell(field).map(|(value, _)| Content::from(value)));
             let merged = merged.filter(|count| has_history && role::is_merged_count(count));
@@ -387,8 +406,8 @@ fn member_of(field: &Field) -> Option<&[u8]> {
     Some(member)
 }
 
-/// Maps all adds of one set member to the same field, by replacing the adding origin with 0. Returns any other field
-/// unchanged.
+/// Returns one field for all adds of a set member. Each origin that adds a member has its own field, so this replaces
+/// the origin in the field by 0. Returns any other field unchanged.
 fn canonical_field(field: &Field) -> Field {
     member_of(field).map_or_else(|| field.clone(), |member| role::set_field(member, Origin(0)))
 }

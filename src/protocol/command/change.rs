@@ -65,8 +65,8 @@ impl Change {
     /// The key has expired, by the clock of the node that reports the event.
     pub const EXPIRED: Self = Self { name: "expired", class: 'x' };
 
-    /// Returns the event of a cell that arrived with the hint code `hint`. `is_last` says whether the write has no
-    /// further cells for this key right after this one.
+    /// Returns the event of a cell that arrived with the hint code `hint`. `is_last_cell_of_key` is false if the
+    /// write's next cell belongs to the same key.
     pub(crate) fn hinted(
         hint: Option<u64>,
         field: &Field,

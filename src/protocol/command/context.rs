@@ -22,7 +22,8 @@ pub(crate) struct Context {
     pub(crate) is_resp3: bool,
     /// Whether a blocking command that finds nothing reports [`Blocked`] along with its nil answer.
     pub(crate) may_block: bool,
-    /// Whether the node was out of memory when it accepted a script.
+    /// Whether the node that accepted the task was at its memory limit. A script uses it to refuse its writes, in the
+    /// same way at every replica.
     pub(crate) is_full: bool,
     /// In a partitioned cluster, the first and last hash slot that the task may touch.
     pub(crate) slots: Option<(u16, u16)>,
@@ -35,8 +36,9 @@ pub(crate) struct Context {
     /// two nodes merges into one value. From wire level 26.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_copy: bool,
-    /// The time from which the log entry's proposer wants relative TTLs to count. It applies if it is later than the
-    /// task's own time, which in strong mode may lag behind the real time.
+    /// The time from which relative TTLs count, as chosen by the voter that proposed the task's log entry. In strong
+    /// mode a task runs at the log's time, which may lag behind the real time, so a TTL that counted from there would
+    /// end too early. It applies only if it is later than the task's own time.
     #[serde(skip)]
     pub(crate) ttl_start: WallTime,
 }

@@ -1,8 +1,9 @@
-//! `FLUSHALL ASYNC` and `FLUSHDB ASYNC` as steps of the log, which hide keys at once and delete them later.
+//! `FLUSHALL ASYNC` and `FLUSHDB ASYNC`, which in strong mode hide keys at once and delete them later.
 //!
-//! Deleting a million keys in one step would block the shard for seconds. In strong mode, `Flush::begin` therefore
+//! Deleting a million keys in one log entry would block the shard for seconds. In strong mode, `Flush::begin` therefore
 //! writes one *mark* per database: a cell of the reserved key `MARKS_KEY`, which hides all older keys of that database
-//! (`store::flushed`). Later `sweep` steps delete the hidden keys in slices, and finally the marks.
+//! (`store::flushed`). Later log entries run `sweep`, which deletes some of the hidden keys each time, and finally the
+//! marks.
 //!
 //! A key's *stored name* is its name in the store, which also encodes its database.
 

@@ -1,13 +1,14 @@
 //! Tasks: the requests that a shard executes, and their encoding in the log and between nodes.
 //!
-//! A [`Task`] is a `Step`, which says what to do, with the `Context` of the client's connection. [`Operation`] is a
-//! released type and cannot gain variants, so `Step` wraps it, and adds scripts, internal steps and the commands in
-//! [`direct`](super::direct). The rules of [`operation`](super::operation) hold for all of them: above all, every voter
-//! that executes a task must write the same data.
+//! A [`Task`] is a `Step`, which says what to do, with the `Context` of the client's connection. The common commands
+//! are parsed into an [`Operation`], a released type that cannot gain variants. So `Step` wraps it, and adds scripts,
+//! internal work, and the [`direct`](super::direct) commands, which are executed from their raw arguments. The rules of
+//! [`operation`](super::operation) hold for all of them: above all, every voter that executes a task must write the
+//! same data.
 //!
-//! A task that is just an operation with default settings is normally *plain*, and is encoded as that operation
-//! (`Task::encode_at` has the exception). Any other is *tagged*: it begins with `TAG`, and carries its context and wire
-//! level.
+//! A task has one of two encodings. An operation with a default context is normally *plain*: it is encoded as just that
+//! operation (`Task::encode_at` has the exception). Any other task is *tagged*: it begins with `TAG`, and carries its
+//! context and wire level.
 //!
 //! A key's *stored name* is its name in the store, which also encodes its database.
 
@@ -75,7 +76,8 @@ pub(crate) enum Step<'a> {
     },
     /// Parks a blocked client at one replica. The shard handles this step itself, and it never enters the log.
     Wait(#[serde(borrow)] Wait<'a>),
-    /// Applies orphans, from wire level 22. With `overwrites`, they also replace newer writes.
+    /// Applies orphans as new writes, for `quorumor orphans --apply`. With `overwrites`, they also replace newer
+    /// writes. From wire level 22.
     Adopt {
         #[serde(borrow)]
         keys: Vec<OrphanedKey<'a>>,
@@ -143,8 +145,8 @@ impl<'a> Step<'a> {
     }
 
     /// Whether the step is refused while disk space is low. This includes a script that may write, unless it has the
-    /// flag `allow-oom`. A script cannot be checked at its first write, as for memory, because it may run at another
-    /// replica than the one whose disk is full.
+    /// flag `allow-oom`. The memory limit is checked only at a script's first write. That would not work for disk
+    /// space, because the script may run at another replica than the one whose disk is full.
     pub(crate) fn needs_space(&self) -> bool {
         self.may_grow()
         || self.any(|step| {
@@ -172,7 +174,8 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Whether the step may set or report a relative TTL, and so depends on `Context::ttl_start`.
+    /// Whether the step may set or report a relative TTL, as `SET EX` and `TTL` do. It then depends on
+    /// `Context::ttl_start`, the time from which such a TTL counts.
     pub(crate) fn uses_ttl_start(&self) -> bool {
         use operation::{Ends, Expiry};
         self.has_script()
@@ -207,7 +210,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Whether the step, or a command in it, covers every key of a database.
+    /// Whether the step, or a command in it, may read or delete every key of a database, as `SCAN` and `FLUSHDB` do.
     pub(crate) fn spans_database(&self) -> bool {
         self.any(|step| match step {
             Self::Operation(operation) => {
@@ -238,6 +241,7 @@ impl<'a> Step<'a> {
                 Some(operation.needs_order()?.refusal(&describe_command()))
             }
             Self::Batch { watched, .. } if !watched.is_empty() => {
+                // `Together` is the reason for refusing `WATCH`.
                 Some(Why::Together.refusal(&describe_command()))
             }
             _ => None,
@@ -333,9 +337,9 @@ impl<'a> Step<'a> {
 }
 
 impl<'a> Task<'a> {
-    /// Creates a task. For a single operation it keeps only the context's database, and `decides_locally` if the
-    /// operation needs it, so that most tasks are encoded as plain operations. In particular, `is_copy` has no effect
-    /// on such a task.
+    /// Creates a task. Only an operation with a default context can use the short, plain encoding. So for a single
+    /// operation this resets the context, except for the database, and for `decides_locally` if the operation needs it.
+    /// In particular, `is_copy` has no effect on such a task.
     #[inline]
     pub(crate) fn new(context: Context, step: Step<'a>) -> Self {
         let context = match &step {
@@ -386,9 +390,9 @@ impl<'a> Task<'a> {
         self.encode_at(self.context.level.unwrap_or_default(), is_out_of_memory)
     }
 
-    /// Encodes the task for a log at wire level `level`. An operation with default settings stays plain, and carries no
-    /// level. The exception is an increment from level 23, which may write a count instead of a string, and is tagged
-    /// so that voters know its level.
+    /// Encodes the task for a log at wire level `level`. An operation with a default context stays plain, and carries
+    /// no level. The exception is an increment such as `INCR`: from level 23 it may write a count instead of a string.
+    /// All voters must write the same, so it is tagged with the level.
     pub(crate) fn encode_at(&self, level: u8, is_out_of_memory: bool) -> Vec<u8> {
         if let Step::Operation(operation) = &self.step
             && self.context == Context::default()
@@ -472,8 +476,8 @@ impl<'a> Task<'a> {
         Some(self.perform_and_finish(cx))
     }
 
-    /// Raises the task's wire level to at least `level`. Plain operations carry no level, and take the level of their
-    /// epoch.
+    /// Raises the task's wire level to at least `level`. A voter passes the level at which the strong epoch began. A
+    /// plain operation carries no level of its own, and so runs at that one.
     pub(crate) fn raise_level(&mut self, level: Option<u8>) {
         self.context.level = self.context.level.max(level);
     }

@@ -272,7 +272,7 @@ pub(in crate::protocol::command) fn bitfield(
         (answers, (required_length > 0 && *text != *before).then(|| text.into_owned()))
     })?;
     if let Some(text) = changed {
-        // Report the keyspace event `setbit` for the new value.
+        // Report the keyspace event `setbit` for the new value. The empty name keeps the default event for tombstones.
         cx.set_events("setbit", "");
         write_text(cx, &key, &text, Expiry::Keep);
     }

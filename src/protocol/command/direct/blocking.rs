@@ -44,6 +44,7 @@ impl<'a> DryRun<'a> {
             Origin(0).into(),
         );
         cx.context.may_block = true;
+        // From here on, reads see the writes of the earlier commands.
         cx.stage();
         Self(cx)
     }
@@ -76,7 +77,8 @@ impl<'a> DryRun<'a> {
         }
     }
 
-    /// Whether a key, given by its stored name, is absent after the commands tried so far.
+    /// Whether a key is absent after the commands tried so far. `stored` is its name in the store, which includes its
+    /// database.
     pub(crate) fn is_absent(&mut self, stored: &[u8]) -> bool {
         let (database, name) = Database::split(stored);
         self.0.with_database(database, |cx| cx.kind(name).is_none())
@@ -109,7 +111,8 @@ pub(super) fn block_on_nil(cx: &mut Execution<'_>, answer: Answer, blocked: Bloc
     answer
 }
 
-/// Like `block_on_nil`, for a command whose arguments stay the same in later attempts.
+/// Like `block_on_nil`, for a command whose arguments stay the same in later attempts. (`resolved` lists the arguments
+/// to replace, such as `$` in `XREAD`.)
 fn answer_or_block(cx: &mut Execution<'_>, answer: Answer, timeout: Duration) -> DirectResult {
     Ok(block_on_nil(cx, answer, Blocked { timeout, resolved: Vec::new() }))
 }

@@ -58,7 +58,8 @@ pub(in crate::protocol::command) fn move_key(
         cx.kind(&key).is_some() && cx.with_database(target, |cx| cx.kind(&key).is_none());
     if is_moved {
         let value = KeyCopy::of(cx, &key);
-        // Report the keyspace event `move_from` for the tombstone.
+        // The delete below is reported as the keyspace event `move_from`. The empty name keeps the default for other
+        // cells.
         cx.set_events("", "move_from");
         cx.delete(&key);
         cx.with_database(target, |cx| value.write(cx, &key, "move_to"));

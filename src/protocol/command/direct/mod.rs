@@ -1,8 +1,8 @@
 //! *Direct* commands, which the executing replica parses from their raw arguments.
 //!
-//! Other commands on keys are first parsed into an `Operation`, but that type is released and cannot gain variants. A
-//! direct command enters the log as an `ArgumentList` instead. Every voter must therefore parse it alike, so its
-//! parsing may change only with the wire level.
+//! Other commands on keys are first parsed into an `Operation`, but that enum is part of the released API and cannot
+//! gain variants. A direct command enters the log as an `ArgumentList` instead. Every voter must therefore parse it
+//! alike, so its parsing may change only with the wire level.
 //!
 //! Each command is one function that checks its arguments and keys before it writes, in Redis' order and with Redis'
 //! errors. Only a reply that is too large may be found afterwards. The whole task or script is then refused, and its
@@ -104,7 +104,7 @@ fn perform(cx: &mut Execution<'_>, arguments: Arguments<'_>) -> Answer {
         // A node of a newer release has sent the command. `Misread` is an error reply with any text.
         return Answer::Misread(b"ERR this node cannot execute the command; upgrade it".to_vec());
     };
-    // A direct command may read what it has just written.
+    // A direct command may read what it has just written. `stage` makes its writes visible to its later reads.
     if command.flags.has(Flags::WRITE) {
         cx.stage();
     }

@@ -120,6 +120,7 @@ fn sort_ascending(
     for element in elements {
         let (number, text) = match look_up(cx, pattern, &element) {
             Some(weight) if !options.is_alpha => {
+                // `range_end` parses a float as for the bound of a score range.
                 let number = range_end(&weight).filter(|number| !number.is_nan());
                 let number = number.ok_or(CommandError::Text(
                     "ERR One or more scores can't be converted into double",

@@ -235,7 +235,8 @@ fn store_result(
         Combine::Inter => "zinterstore",
         Combine::Diff => "zdiffstore",
     };
-    // Report the keyspace event `event`, or `del` if the result is empty.
+    // The new members report the keyspace event `event`. The deletion of the old value (`REPLACED`) reports `del`, but
+    // only if the result is empty.
     cx.set_events(event, REPLACED);
     cx.clear(key, !scores.is_empty());
     for (member, score) in scores {

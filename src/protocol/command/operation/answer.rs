@@ -43,8 +43,8 @@ pub enum Answer {
     Set(Vec<Answer>),
     /// The operation was refused and changed nothing.
     Refused(Refused),
-    /// An error reply that `Refused` does not cover, as the text that Redis clients get: for example an invalid
-    /// argument or a script's error.
+    /// Despite its name, any error reply that `Refused` has no variant for, as the text that Redis clients get: for
+    /// example an invalid argument or a script's error.
     Misread(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 

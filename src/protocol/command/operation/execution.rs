@@ -3,15 +3,16 @@
 //!
 //! - **Names.** Commands use clients' key names. `Execution` maps them to *stored names*, which also encode the
 //!   selected database.
+//! - **Whole-key cells.** A key's *whole-key* cell is its string value, or the tombstone of a `DEL`. Either supersedes
+//!   all older cells of the key, whatever their field.
 //! - **Staging.** A single operation reads only the store. A transaction or script must also see its own earlier
-//!   writes, and calls `Execution::stage` for that (`staging`).
-//! - **Causal context.** In eventual mode, each cell records which versions its writer had seen (`CellWrite::seen`).
-//! - **Expired keys.** An expired key's cells stay in the store until they are purged. A write that recreates such a
-//!   key must supersede them. Unless it replaces the whole key, as `SET` does, it includes an *end marker*: a cell that
-//!   supersedes the expired content but not concurrent new writes (`store::ends`).
-//!
-//! The *whole-key* cell of a key holds its string, or a tombstone. Either supersedes all older cells of the key. A
-//! key's *deadline* is its expiry time.
+//!   writes. It calls `Execution::stage`, after which its reads see the store with those writes applied (`staging`).
+//! - **Causal context.** In eventual mode, each cell records which versions of it the writer had seen
+//!   (`CellWrite::seen`).
+//! - **Expired keys.** A key's *deadline* is its expiry time. An expired key's cells stay in the store until they are
+//!   purged, so a write that recreates the key must supersede them, or they would reappear. `SET` does that with its
+//!   whole-key cell. A write such as `HSET` includes an *end marker* instead. That cell supersedes the expired content,
+//!   but spares the writes of other nodes that recreate the key concurrently (`store::ends`).
 
 use std::borrow::Cow;
 
@@ -39,11 +40,13 @@ const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// The context through which one task reads and writes keys.
 pub(in crate::protocol::command) struct Execution<'a> {
+    /// What the task needs to know besides its arguments, such as the selected database and the wire level.
     pub(in crate::protocol::command) context: Context,
     pub(in crate::protocol::command) effects: Effects,
     /// The work that the task's scripts have used so far, in units of about one Lua instruction.
     pub(in crate::protocol::command) work: u64,
-    /// For a read without the shard's lock: the limit on the data that it may touch, and how much of each key it needs.
+    /// For a read without the shard's lock: the limit on the data that it may touch, and how much of each key it needs
+    /// (`Extent`).
     pub(in crate::protocol::command) limit: Option<(&'a Limit, Extent)>,
     reader: &'a Reader,
     /// `None` for a read without the shard's lock, which has only `reader`.
@@ -56,13 +59,14 @@ pub(in crate::protocol::command) struct Execution<'a> {
     cells: Cells,
     /// The total size of the values in `cells`.
     bytes: usize,
-    /// The latest time in the end markers for the expired keys that this task has recreated.
+    /// The latest time among the end markers that this task has written; see `causal_context`.
     end_marker_time_max: WallTime,
     staging: Option<Staging<'a>>,
-    /// The indexes of the staged cells that get their causal context in `finish`, each with the value of
-    /// `end_marker_time_max` when it was written.
+    /// While staging, cells get their causal context only in `finish`. This lists each such cell's index in `cells`,
+    /// with the value that `end_marker_time_max` had when the cell was written.
     awaiting_context: Vec<(usize, WallTime)>,
-    /// The keyspace events to attach to the next values and tombstones; `None` if this execution attaches none.
+    /// The names of the keyspace events to attach to the next values, and to the next tombstones. `None` if this
+    /// execution attaches none.
     events: Option<(&'static str, &'static str)>,
     /// Whether the task has written a key that is reserved for the store itself. `finish` then refuses the task.
     has_written_reserved: bool,
@@ -115,8 +119,8 @@ impl<'a> Execution<'a> {
         } else if self.has_written_reserved {
             return (Cells::new(), Refused::Reserved.into());
         }
-        // Staging changes large keys in place in the store. Dropping it here undoes that, so that the causal contexts
-        // below come from the store's real content.
+        // Staging applies the task's writes to large keys directly in the store, and undoes them when it is dropped.
+        // Drop it first, so that the causal contexts below describe the store as it was before the task.
         let Some(live_indexes) = self.staging.take().map(|staging| staging.live_cells()) else {
             return (self.cells, answer);
         };
@@ -136,7 +140,8 @@ impl<'a> Execution<'a> {
         (self.cells, answer)
     }
 
-    /// Returns the time from which relative TTLs are set and reported.
+    /// Returns the time from which relative TTLs are set and reported. In strong mode the task's own time may lag
+    /// behind real time, so the log entry's proposer can name a later one.
     pub(super) fn ttl_start(&self) -> WallTime {
         self.now.max(self.context.ttl_start)
     }
@@ -145,9 +150,11 @@ impl<'a> Execution<'a> {
         self.mode
     }
 
-    /// Whether the cells must be chosen so that they merge well with concurrent writes. That holds in eventual mode. It
-    /// also holds in strong mode from wire level 24, which merges late writes with the log's own. Log entries of older
-    /// levels assume that no concurrent write exists.
+    /// Whether another node may write the same keys concurrently, so that a command must choose cells that merge well
+    /// with such writes.
+    ///
+    /// That is always so in eventual mode. From wire level 24 it is also so in strong mode, because late writes are
+    /// then merged with the log's writes. Log entries of older levels assume that no concurrent write exists.
     pub(in crate::protocol::command) fn must_merge(&self) -> bool {
         self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_24)
     }
@@ -247,8 +254,8 @@ impl<'a> Execution<'a> {
         self.staging.is_some()
     }
 
-    /// Makes the written cells carry the name of their keyspace event, where it cannot be derived from the cell itself.
-    /// Without this call, `set_events` has no effect.
+    /// Turns on event hints: a written cell then carries the name of its keyspace event, where that cannot be derived
+    /// from the cell itself. Without this call, `set_events` has no effect.
     pub(in crate::protocol::command) fn hint_events(&mut self) {
         self.events = Some(("", ""));
     }
@@ -339,7 +346,7 @@ impl<'a> Execution<'a> {
         Database::all().map(|database| self.with_database(database, |cx| cx.key_count())).sum()
     }
 
-    /// Deletes the keys whose stored names `covers` accepts.
+    /// Deletes the keys whose stored names `should_delete` accepts, as for `FLUSHDB` or `FLUSHALL`.
     pub(in crate::protocol::command) fn flush(&mut self, covers: impl Fn(&[u8]) -> bool) {
         let mut keys = Vec::new();
         self.each_stored_key(|key, _| keys.extend(covers(key).then(|| key.clone())));
@@ -401,8 +408,8 @@ impl<'a> Execution<'a> {
         self.put_replacing(key, field, content, None);
     }
 
-    /// Writes one cell. Adds `replaced_dot`, the dot of the value that it replaces, to its causal context, unless that
-    /// dot has this task's own origin.
+    /// Writes one cell, and adds `replaced_dot`, the dot of the value that it replaces, to its causal context. A dot of
+    /// this task's own origin is left out, as in any value's context.
     #[inline]
     pub(in crate::protocol::command) fn put_replacing(
         &mut self,
@@ -416,8 +423,9 @@ impl<'a> Execution<'a> {
         self.put_stored(&self.stored_name(key), field, content, replaced_dot);
     }
 
-    /// Runs `write`, and records that the cells that it writes were made from the orphan with the dot `source`, by
-    /// adding that dot to their causal context. A dot of this task's own origin is not added.
+    /// Runs `write`, which applies an orphan by writing its content anew. `source` is the orphan's dot. It is added to
+    /// the causal context of each cell that `write` produces, to record what the cell was made from. A dot of this
+    /// task's own origin is left out.
     pub(in crate::protocol::command) fn with_source<T>(
         &mut self,
         source: Option<Dot>,
@@ -444,14 +452,15 @@ impl<'a> Execution<'a> {
             Mode::Eventual if !self.is_staged() => {
                 self.causal_context(key, &field, &content, self.end_marker_time_max)
             }
-            // Staging changes large keys in place, so the store may show this task's own writes now. The causal context
-            // must not include those, so `finish` adds it after staging has undone them.
+            // Staging changes large keys directly in the store, so the store may show this task's own writes now. The
+            // causal context must not include those. So leave it empty here, and let `finish` fill it in after staging
+            // has undone them.
             Mode::Eventual => {
                 self.awaiting_context.push((index, self.end_marker_time_max));
                 (Key::from(key), Seen::default())
             }
-            // Voters must write identical cells, but their stores may hold different tombstones and histories. So
-            // strong writes take no causal context from the store.
+            // All voters execute the task and must write identical cells, but their stores may differ in tombstones and
+            // old versions. So strong writes take no causal context from the store.
             Mode::Strong => (Key::from(key), Seen::default()),
         };
         if let Some(replaced_dot) =
@@ -486,9 +495,11 @@ impl<'a> Execution<'a> {
         end_marker_time_max: WallTime,
     ) -> (Key, Seen) {
         let (key, mut seen) = self.reader.prepare_for(key, field, content, self.origin(), self.now);
-        // The key has expired, and the context says that the writer knew this up to its own time. This task's end
-        // marker can have a later time, if other writers' clocks were ahead. A marker spares only the cells whose
-        // writers knew of an expiry at its time or later, so raise the context to that time.
+        // If the key has expired, the context now says that its writer knew of expiries up to `self.now`. An end marker
+        // spares only the cells whose writers knew of expiries up to the marker's time, and that time can be later than
+        // `self.now` if the clocks of the key's earlier writers were ahead. Say `self.now` is 100 and the marker's time
+        // is 105. Another node that recreates the key from the same cells also writes a marker for 105, which could
+        // supersede this cell. So raise the context to 105.
         if seen.expired_until() > WallTime(0) {
             seen.insert_expired_until(end_marker_time_max);
         }
@@ -516,13 +527,14 @@ impl<'a> Execution<'a> {
     /// Prepares an absent or expired key for its first write, so that neither expired content nor an old TTL returns.
     /// Does nothing if the key exists.
     ///
-    /// Voters purge expired keys at different times, so one may need an end marker for a key that another has purged.
-    /// But all must write the same number of cells, to use the same dots. So a voter that needs no marker writes a
-    /// *filler*, a cell that only uses up a dot.
+    /// In strong mode, all voters must write the same number of cells, so that the following cells get the same dots
+    /// everywhere. But voters purge expired keys at different times. If voter A still stores the expired key and voter
+    /// B has purged it, only A needs an end marker. So B writes a *filler* instead, a cell that only uses up a dot.
     pub(in crate::protocol::command) fn prepare_new_key(&mut self, key: &[u8]) {
-        // The key's old cells may be hidden by an asynchronous flush that has not deleted them yet. Only a write to the
-        // whole key replaces those, so during a flush a new key begins with a whole-key tombstone. From wire level 25
-        // only a flush of the key's own database counts; below that, any flush does.
+        // `FLUSHALL ASYNC` and `FLUSHDB ASYNC` hide keys before they delete them, so a key that looks absent may still
+        // have old cells. Only a whole-key cell replaces those. So while such a command is in progress, a new key
+        // begins with a whole-key tombstone. From wire level 25 that applies only to the database being flushed, and
+        // below that level to all databases.
         let is_flushing = |store: &Store| {
             if self.context.level >= Some(LEVEL_25) {
                 store.is_flushing_database(self.context.database)
@@ -533,7 +545,8 @@ impl<'a> Execution<'a> {
         if !self.must_merge() || self.store.is_some_and(is_flushing) {
             return self.prepare_new_key_exclusive(key);
         }
-        // The deadline that the invisible key still has in the store, if any, and the time for its end marker.
+        // A key that looks absent may still have a deadline in the store. This reads that deadline, together with the
+        // time that an end marker for the key would get.
         let read_leftover_ttl = |view: VisibleKey<'_>| {
             view.leftover_deadline().map(|deadline| (deadline, view.end_marker_time()))
         };
@@ -553,9 +566,10 @@ impl<'a> Execution<'a> {
             }
             Some((_, marker_time)) => {
                 self.end_marker_time_max = self.end_marker_time_max.max(marker_time);
-                // If all members have agreed to purge the key, another one may have purged it and then written it anew,
-                // without recording the expiry in its causal context. A real marker would supersede that write. So
-                // write a *blank* marker, which supersedes nothing.
+                // The key has expired, and needs an end marker. But if all members have agreed that the key may be
+                // purged, another member may have purged it and then written it anew. That member no longer knew of the
+                // expiry, so a normal marker would supersede its write. In that case write a *blank* marker, which
+                // supersedes nothing. The agreement already makes each member drop the key's old cells.
                 let is_agreed_purgeable =
                     self.store.is_some_and(|store| store.is_agreed_purgeable(&stored));
                 return self.put_tombstone_quietly(
@@ -574,8 +588,8 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Like [`Self::prepare_new_key`], but writes a whole-key tombstone, which also supersedes older concurrent writes
-    /// to the key. It is for values that cannot or need not merge with those.
+    /// Like [`Self::prepare_new_key`], but writes a whole-key tombstone. That also supersedes other nodes' concurrent
+    /// writes to the key, if their stamps are lower. Use it for values that cannot or need not merge with such writes.
     pub(in crate::protocol::command) fn prepare_new_key_exclusive(&mut self, key: &[u8]) {
         if self.kind(key).is_none() {
             self.put_tombstone_quietly(key, Field::whole_key());
@@ -618,8 +632,9 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Like `on_key_emptied`, for a collection of `kind`. If the collection was hiding a concurrent value of another
-    /// type, deletes the whole key instead, so that this value does not appear.
+    /// Like `on_key_emptied`, for a collection of `kind`. Concurrent writes can leave a key with cells of two types,
+    /// such as a set and a hash, of which clients see only one. Emptying that one would reveal the other, so in that
+    /// case this deletes the whole key instead.
     pub(in crate::protocol::command) fn on_collection_emptied(&mut self, key: &[u8], kind: Kind) {
         if self.must_merge() && self.read(key, |view| view.has_other_than(kind)) {
             self.put_tombstone_quietly(key, Field::whole_key())
@@ -645,5 +660,5 @@ pub(in crate::protocol::command) fn check_names<T: AsRef<[u8]>>(
 }
 
 /// The maximum number of keys in one `SCAN` page before filtering, whatever its `COUNT` hint. `KEYS` in the listener
-/// also releases the shard's lock after this many. That takes under a millisecond.
+/// also releases the shard's lock after this many. Visiting that many keys takes under a millisecond.
 pub const SCANNED_MAX: usize = 1_000;

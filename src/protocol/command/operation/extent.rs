@@ -17,6 +17,7 @@ use crate::protocol::store::{Extent, Order};
 impl Operation<'_> {
     pub(in crate::protocol::command) fn extent(&self) -> Extent {
         match self {
+            // `Inside` is an `OBJECT` subcommand, such as `OBJECT REFCOUNT`.
             Self::Keys(
                 Keys::Exists(_)
                 | Keys::Type(_)

@@ -1,4 +1,6 @@
 //! Hash operations. Each field is a cell, and its last write wins.
+//!
+//! Reads go through a `view` of the key. Its `named` lists the hash's fields as (name, value) pairs.
 
 use serde::{Deserialize, Serialize};
 

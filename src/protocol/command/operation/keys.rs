@@ -1,12 +1,12 @@
 //! Operations on keys of any type: deleting, renaming, TTLs and scans.
 //!
 //! A key's expiry time, its *deadline*, is a separate cell, so `EXPIRE` on a hash of a million fields writes one cell.
-//! `SET` and `DEL` supersede that cell like any older one. Of a concurrent `EXPIRE` and `SET`, the greater stamp wins:
-//! the new value has the TTL only if the `EXPIRE` wins.
+//! `SET` and `DEL` supersede that cell, as they do all older cells of the key. If an `EXPIRE` and a `SET` are
+//! concurrent, the new value has the TTL only if the `EXPIRE` has the greater stamp.
 //!
-//! A key whose deadline is past at an operation's time is invisible, without any further write. Its cells remain in the
-//! store for a while, and must not come back when the key is recreated. So such a write either replaces the whole key,
-//! or begins with an *end marker*, a cell that supersedes the expired content (`store::ends`).
+//! Once its deadline has passed, a key is invisible, without any further write. But its cells stay in the store for a
+//! while, and must not reappear when a client writes the key again. So that write either replaces the whole key, or
+//! begins with an *end marker*, a cell that supersedes the expired content (`store::ends`).
 
 use serde::{Deserialize, Serialize};
 
@@ -57,8 +57,8 @@ impl Ends {
     pub(super) fn deadline(self, cx: &Execution<'_>) -> u64 {
         match self {
             Self::At(time) => u64::try_from(time).unwrap_or(0),
-            // A TTL that is not positive must end at once, so it counts from the task's time, and not from `ttl_start`,
-            // which may be later.
+            // In strong mode the task's time (`now`) may lag behind the real time, so TTLs count from `ttl_start`,
+            // which may be later. But a TTL of zero or less must remove the key at once, so it counts from `now`.
             Self::After(after @ ..=0) => cx.now().0.saturating_add_signed(after),
             Self::After(after) => cx.ttl_start().0.saturating_add_signed(after),
         }
@@ -254,9 +254,9 @@ impl<'a> Keys<'a> {
             }),
             Self::Memory(key) => cx.read(key, |view| match view.kind() {
                 None => Answer::Nil,
-                // A script may write this answer into a key, so every voter must get the same one. The real footprint
-                // differs between replicas. Wherever writes are staged, use a bound that depends only on the visible
-                // cells.
+                // `is_staged` is true in a script or transaction. A script may write this answer into a key, so in
+                // strong mode every voter must get the same one. The real footprint differs between replicas, so use an
+                // upper bound that depends only on the visible cells.
                 Some(_) if cx.mode() == Mode::Strong && cx.is_staged() => {
                     Answer::count(key.len() + view.bytes_max())
                 }
@@ -374,9 +374,9 @@ impl KeyCopy {
         event: &'static str,
     ) {
         cx.set_events(event, REPLACED);
-        // A whole-key tombstone removes the destination's old content. A string needs none, because it replaces the
-        // whole key itself. An import (`is_copy`) into an absent key writes none either, so that concurrent writes to
-        // the key survive.
+        // The destination's old content must go, which normally takes a tombstone for the whole key. A string needs
+        // none, because its own cell replaces the whole key. An import or restore (`is_copy`) of an absent key writes
+        // none either, because the tombstone would remove concurrent writes to that key at other nodes.
         if cx.context.is_copy && cx.kind(key).is_none() {
             cx.prepare_new_key(key);
         } else if !self.cells.iter().any(|(field, _)| field.is_whole_key()) {
@@ -393,6 +393,7 @@ impl KeyCopy {
 
 /// Executes `RANDOMKEY`.
 fn random_key(cx: &mut Execution<'_>) -> Answer {
+    // Outside a transaction or script (`is_staged`), try random slots of the store until one has a visible key.
     if !cx.is_staged()
         && let Some(store) = cx.store()
     {
@@ -414,9 +415,9 @@ fn random_key(cx: &mut Execution<'_>) -> Answer {
         let from = cx.random_below(store.slots());
         return Answer::bulk_or_nil((from..store.slots()).chain(0..from).find_map(name_in));
     }
-    // In a transaction or script, some keys may not be in the store yet. Also, slots differ between replicas, so each
-    // voter would need a different number of draws to find a key. Make a single draw among the sorted names instead, so
-    // that the key and all later random numbers are the same at every voter.
+    // Slots cannot be used in a transaction or script. Its own new keys may not be in the store yet. And every voter
+    // runs it, but has its keys in other slots, so the voters would pick different keys and use up different amounts of
+    // random numbers. Instead, use one random number as an index into the sorted names.
     let mut keys = Vec::new();
     cx.each_key(|key, _| keys.push(key.to_vec()));
     if keys.is_empty() {

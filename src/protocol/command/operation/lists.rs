@@ -1,9 +1,12 @@
 //! List operations.
 //!
-//! Each element is a cell whose field is its *place* (`ListPosition`): a number, the origin that pushed it, and an
-//! index that orders the elements of that push. A list is sorted by place. A push takes a number beyond all visible
-//! ones at that end, so concurrent pushes end up side by side in the order of their origins, and none is lost. Commands
-//! that write by list index need strong mode, where all replicas see one order.
+//! Each element is a cell whose field is its *place* (`ListPosition`), and a list is sorted by place. A place consists
+//! of a number, the origin that pushed the element, and an index that orders the elements of that push. That index is
+//! unrelated to the *list index* of commands such as `LINDEX`.
+//!
+//! A push takes a number beyond all visible ones at that end of the list. If nodes A and B push concurrently, they may
+//! take the same number, but their origins differ. So their elements end up side by side, in the order of the origins,
+//! and none is lost. Commands that write by list index need strong mode, where all replicas see one order.
 //!
 //! An import or a restore (`Context::is_copy`) writes a *copy* of a list from elsewhere. The places of a copy depend
 //! only on its elements, and not on the writer. So if two nodes import the same list, they write the same cells, which
@@ -34,8 +37,8 @@ const RENUMBERED_SPACING_MIN: i64 = 1 << 8;
 /// The origin in the places of a copy. No real writer has it.
 const COPY_ORIGIN: Origin = Origin(0);
 
-/// The elements of a copy form *blocks* that share a number and differ in their index. A block ends at this many
-/// elements or bytes, because an insertion into it has to renumber the rest of the block.
+/// The elements of a copy form *blocks*, within which they have the same number and differ in their index. A block ends
+/// at this many elements or bytes, because an insertion into it has to renumber the rest of the block.
 const COPY_BLOCK_ELEMENTS_MAX: u32 = 500;
 const COPY_BLOCK_BYTES_MAX: usize = 1 << 20;
 
@@ -258,12 +261,13 @@ fn next_push_number(view: VisibleKey<'_>, end: End) -> i64 {
         End::Left => elements.next(),
         End::Right => elements.next_back(),
     };
-    // The first `LPUSH` takes a negative number, so that a place's sign shows which end was pushed to.
+    // The first `LPUSH` takes a negative number, so that a place's sign shows which end was pushed to. Keyspace events
+    // use it to tell `lpush` from `rpush`.
     let first = if end == End::Left { -SPACING } else { 0 };
     outermost.map_or(first, |(place, _)| step_towards(place.number, end))
 }
 
-/// Returns the number that follows `number` towards `end`.
+/// Returns the number that is `SPACING` further towards `end` than `number`.
 fn step_towards(number: i64, end: End) -> i64 {
     match end {
         End::Left => number.saturating_sub(SPACING),
@@ -326,7 +330,7 @@ fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], ne
     }
 }
 
-/// Returns the index in the place of a write's first element.
+/// Returns the `ListPosition::index` for the first element that a command writes.
 ///
 /// Suppose that node A pops the last element and then pushes a new one, while node B concurrently pops the same old
 /// element. The new element may get the old one's number and origin. If it also got the same index, B's tombstone could
@@ -421,15 +425,16 @@ fn insert(
         let only_if_present = false;
         return push(cx, key, &[Argument(element)], end, only_if_present).map(Answer::count);
     }
-    // The new element needs a number between those of its neighbours. If there is none, the fewest following elements
-    // that make enough room are `moved` too. All of them get numbers that are `step` apart, starting from the left
-    // neighbour's.
+    // The new element needs a number between those of its neighbours. If there is none, some of the following elements
+    // get new numbers too: as few as make enough room. `moved` lists them. The new element and the moved ones then get
+    // numbers that are `gap` apart, counting from the left neighbour's.
     let (left_number, step, moved) = cx.read(key, |view| {
         let mut elements = view.elements().skip(new_index - 1);
         let left_number = elements.next().map_or(0, |(place, _)| place.number);
         let mut moved = Vec::new();
         for (place, element) in elements {
-            // Try to keep this element in place. The new and the moved elements divide the gap before it evenly.
+            // See whether this element can keep its number, if the new and the moved elements are spread evenly between
+            // the left neighbour and it.
             let step = place.number.saturating_sub(left_number) / (moved.len() as i64 + 2);
             if step >= RENUMBERED_SPACING_MIN || step > 0 && moved.is_empty() {
                 return (left_number, step, moved);

@@ -8,9 +8,9 @@
 //! Invariants:
 //! - The cells that an operation writes depend only on its arguments, the visible cells and the wire level. They never
 //!   depend on tombstones, which a replica may have collected already. In strong mode they do not depend on the
-//!   executing node either. The exception is the cell with which a write creates a key, which varies with whether the
-//!   replica has purged the key's expired content (`Execution::prepare_new_key`). Eventual mode also uses the replica's
-//!   own history for causal contexts and list positions.
+//!   executing node either. There are two exceptions. When a write creates a key, one of its cells depends on whether
+//!   the replica has already purged an expired key of that name (`Execution::prepare_new_key`). And eventual mode uses
+//!   the replica's own history for causal contexts and list positions.
 //! - Answers follow the same rule, except for those that show how a replica stores its keys: `SCAN`, `KEYS`,
 //!   `RANDOMKEY` and `MEMORY USAGE`. Scripts, which could write such an answer into a key, get reproducible versions of
 //!   them.

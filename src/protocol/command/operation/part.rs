@@ -42,8 +42,8 @@ impl Part<'_> {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).max(1);
         let (mut items, mut next_cursor, mut examined, mut previous) = (Vec::new(), 0, 0, None);
         let mut bytes = 0;
-        // A large key is sorted by hash in consecutive slices, so that a page has to sort only the slices that it
-        // reaches.
+        // Sorting a large key by hash takes long. So `of_scan` may split the range of hashes into consecutive slices,
+        // which are sorted separately, and only when a page reaches them.
         let orders = Order::of_scan(view.count_of(kind), count, self.cursor);
         'page: for members in orders.filter_map(|by| view.ordered(kind, by)) {
             let first_index = members.before_hash(kind, self.cursor);

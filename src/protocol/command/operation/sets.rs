@@ -4,8 +4,8 @@
 //! removal writes tombstones into the cells that it sees, and records which adds those were. A later add by the same
 //! origin then wins over the tombstone, whatever the stamps (`model::role`).
 //!
-//! Below wire level 24, strong mode merges no late writes and so expects no concurrent removal. There, `SADD` does not
-//! write an existing member again.
+//! `SADD` writes even a member that exists already, so that the add survives a concurrent removal. The exception is
+//! strong mode below wire level 24. It merges no late writes, so no removal can be concurrent.
 
 use std::collections::BTreeSet;
 

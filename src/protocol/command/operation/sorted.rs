@@ -322,8 +322,8 @@ impl<'a> Sorted<'a> {
             last_score = Some(wanted);
             new_count += usize::from(old.is_none());
             changed_count += usize::from(old != Some(wanted));
-            // Write even an unchanged score if concurrent writes are possible, so that it wins over an older concurrent
-            // one.
+            // If concurrent writes are possible (`must_merge`), write even an unchanged score. It then gets a new
+            // stamp, and wins over an older score that another node has written but this one has not seen yet.
             if old != Some(wanted) || cx.must_merge() {
                 new_scores.insert(name, wanted);
             }

@@ -3,6 +3,9 @@
 //! A string is stored in its key's *whole-key* cell, which supersedes the key's older cells. `INCR` does not usually
 //! write that cell. Instead each origin has a *count*: a cell with the sum of its increments since the string was set.
 //! The visible value is the string plus all counts. So increments at different nodes add up, and a `SET` resets them.
+//!
+//! For example, after `SET n 10`, two `INCR n` at node A and one at node B, the key has the string 10 and the counts 2
+//! and 1. It reads as 13.
 
 use std::ops::Range;
 
@@ -401,7 +404,8 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
 /// Executes `INCRBY`: adds `by` to this origin's count, or in some cases of strong mode writes the result as a string.
 fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     let (before, own_count, is_absent, sum_fits) = cx.read_as(key, Kind::Text, |view| {
-        // The exact total of the string and all counts; `None` if the key has no counts.
+        // The exact total of the string and all counts. It is `None` if the key has no counts, and so is
+        // `old_total_fits`.
         let sum = view.sum();
         let before = match (sum, cx.mode()) {
             // Concurrent increments may have pushed the exact sum beyond 64 bits, where clients see a clamped value.
@@ -418,19 +422,22 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     })?;
     let sum = before? + i128::from(by);
     let after = clamp_counter(sum);
-    // A sum beyond 64 bits is an error only if this increment points away from zero, so that a counter which has
-    // overflowed can be brought back.
+    // A total beyond 64 bits is an error only if this increment points away from zero. So once concurrent increments
+    // have pushed a counter past the maximum, `INCR` fails but `DECR` can bring it back.
     let moves_away_from_zero = sum.signum() == i128::from(by).signum();
     if sum != after.into() && moves_away_from_zero {
         return Err(Refused::Overflow);
     }
-    // Continue this origin's visible count, and keep the stamp at which it began. A count that began before the last
-    // `SET` is superseded and invisible, so a new one starts. The result is `None` if the count would overflow.
+    // Compute this origin's new count, or `None` if it would overflow. A count records the stamp at which it began, and
+    // an existing one keeps that stamp. If the old count began before the last `SET`, that `SET` has superseded it.
+    // `own_count` is then `None`, and a new count starts.
     let count = own_count
         .map_or(Some((by, None)), |(sum, start)| Some((sum.checked_add(by)?, Some(start))));
-    // Strong mode writes a string instead of a count if the old total or the new count does not fit 64 bits, or if the
-    // wire level requires it. Level 23 lets the log write counts, but only to a key that already has some (`sum_fits`
-    // is not `None`). Level 24 lets it write a key's first count too.
+    // Strong mode writes the result as a string instead of a count if the old total or the new count does not fit 64
+    // bits, or if the wire level requires it:
+    // - Below level 23, the log never writes counts.
+    // - At level 23, it writes them only to a key that already has some, so that `old_total_fits` is not `None`.
+    // - From level 24, where `must_merge` is true, it writes a key's first count too.
     let may_write_count = sum_fits.unwrap_or(cx.must_merge())
         && count.is_some()
         && cx.context.level >= Some(LEVEL_23);

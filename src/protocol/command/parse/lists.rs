@@ -1,8 +1,8 @@
 //! Parses the list commands into operations. Most functions are named after their command, and run after the arity
 //! check. Argument 0 is the command's name.
 //!
-//! `check_key_first` defers a parse error for commands in which Redis looks at the key before the arguments. Its second
-//! argument gives the answer for a missing key.
+//! For `LINDEX` and `LSET`, Redis looks at the key before it parses the index. `check_key_first` therefore defers a
+//! parse error until the command is executed. Its second argument gives the answer if the key is missing.
 
 use super::reader::{CommandError, CommandRequest, ParsedOperation};
 use crate::protocol::command::operation::{Answer, End, Lists, Operation, Refused};

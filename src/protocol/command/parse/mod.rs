@@ -96,12 +96,14 @@ impl<'a> Call<'_, 'a> {
             _ if self.is_async_flush() => {
                 Some(Ok(Step::Flush { is_all: self.command.name == "flushall" }))
             }
+            // `run` is set only for the commands that are not parsed into an `Operation`.
             None => self.operation(now).map(|parsed| parsed.map(Step::Operation)),
             Some(Run::Direct(_)) => Some(Ok(Step::Command(self.arguments.into()))),
             Some(Run::Eval { .. }) => {
                 let is_read_only = !self.command.may_write();
                 Some(Invocation::new(script?, self.arguments, is_read_only).map(Step::Script))
             }
+            // The listener answers the subcommands of `SCRIPT` itself.
             Some(Run::Script) => None,
         }
     }

@@ -230,9 +230,11 @@ impl<'a> CommandRequest<'a> {
         }
     }
 
-    /// Defers a parse error in `parsed`, for commands in which Redis checks the key first. The resulting operation
-    /// (`Keys::Faulty`) reports the error only if the key has type `kind`, and answers `absent` if the key does not
-    /// exist. Only `Refused` errors are deferred.
+    /// Defers a parse error in `parsed`, for commands in which Redis checks the key first. For example, `HSCAN` with an
+    /// invalid option returns an empty page if the key does not exist.
+    ///
+    /// The resulting operation (`Keys::Faulty`) reports the error only if the key has type `kind`, and answers `absent`
+    /// if the key does not exist. Only `Refused` errors are deferred.
     pub(super) fn check_key_first(
         &self,
         kind: Kind,
@@ -274,8 +276,8 @@ impl<'a> CommandRequest<'a> {
         cursor.ok_or(CommandError::Text("ERR invalid cursor"))
     }
 
-    /// Parses `[MATCH pattern] [COUNT count] [TYPE type]`, starting at argument `start`. Returns the arguments of the
-    /// page, and the type name.
+    /// Parses `[MATCH pattern] [COUNT count] [TYPE type]`, starting at argument `start`. Returns a `Part`, which
+    /// describes one page of the scan, and the type name.
     pub(super) fn scan_options(
         &self,
         cursor: u64,

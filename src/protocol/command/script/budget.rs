@@ -1,19 +1,24 @@
 //! The limits of a script, and the errors that end it. A *run* here is one attempt to execute a script in one
 //! interpreter.
 //!
-//! Every voter runs a script, and all must stop it at the same point, so nothing here depends on a clock. *Work* is
-//! measured in units of about one Lua instruction, and has three parts:
+//! Every voter runs a script, and all must stop it at the same point, so nothing here depends on a clock. A script is
+//! limited by its *work*, in units of about one Lua instruction. The work is the sum of three counts:
 //!
-//! - *Instructions* are counted in *ticks*: Lua calls `Budget::tick` after a fixed number of them.
-//! - *Charges* are for library calls and commands, by size. From wire level 22, the [meter](super::meter) adds charges
-//!   for work inside single instructions, such as hash collisions. It runs a script in an *estimated* pass first, and
-//!   in an *exact* pass if the estimate is too high.
-//! - *Surcharges* are upper bounds on work that cannot be measured, and are mostly derived from the heap's size and
-//!   growth. For example, one instruction can copy or compare a long string, so every instruction *weighs* more once a
-//!   large allocation was seen. Table traversals, chains of metatables and garbage collections are surcharged too.
+//! - *Instructions.* Lua calls `Budget::tick` after every few hundred instructions. That interval is a *tick*.
+//! - *Charges* are for work whose size is known, such as a library call or a Redis command. From wire level 22, the
+//!   [meter](super::meter) also charges for work inside single instructions, such as hash collisions.
+//! - *Surcharges* are upper bounds on work that cannot be measured. For example, one instruction can copy or compare
+//!   a string of 10 MB, and Lua does not report that. So once the script has made a large allocation, each further
+//!   instruction costs extra, in proportion to that allocation. Heap growth, table traversals, chains of metatables
+//!   and garbage collections are surcharged too.
 //!
-//! A script normally runs in a reused interpreter, whose heap differs between replicas. Such a run is a *trial*: it has
-//! much lower limits, and if it exceeds them, `runtime` repeats it in a fresh interpreter, where the real limits apply.
+//! A script may be run more than once, for two reasons (`runtime` does that):
+//!
+//! - It normally starts in a reused interpreter, which is faster than creating one. But that interpreter's heap
+//!   differs between replicas, and most surcharges depend on the heap. So such a run, a *trial*, has much lower
+//!   limits. If it exceeds them, the script starts again in a fresh interpreter, where the real limits apply.
+//! - The meter at first only estimates the work inside instructions (`Pass::Estimated`). If its estimate is too
+//!   high, the script starts again, and the meter measures that work (`Pass::Exact`).
 
 use std::cell::{Cell, RefCell};
 
@@ -27,9 +32,11 @@ use crate::protocol::command::operation::{Answer, score};
 /// The work that a script may do: about half a second.
 pub(super) const WORK_MAX: u64 = 100_000_000;
 
-/// The instructions that the sandbox may spend on sampling, in addition to `WORK_MAX`. *Sampling* is how `tables.lua`
-/// detects that Lua has rebuilt a table inside one instruction. It then spends two instructions for each key of that
-/// table.
+/// The instructions that the sandbox may spend on *sampling*, in addition to `WORK_MAX`.
+///
+/// A single assignment to a table can make Lua rehash the whole table, which counts as one instruction. To detect that,
+/// `tables.lua` inspects the table after some of a script's assignments. If it finds a rehash, it loops over the
+/// table's keys, only to use up two instructions of this allowance for each.
 const SAMPLING_MAX: u64 = 30_000_000;
 
 /// The memory that a script may use.
@@ -38,13 +45,14 @@ pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// How many instructions are counted for one tick.
 pub(super) const TICK_INSTRUCTIONS: u32 = 200;
 
-/// Garbage is collected when the interpreter first holds this much, and then whenever it has grown by half.
+/// Garbage is collected when the heap first reaches this size, and then whenever it has grown by half.
 const COLLECT_BYTES: usize = 24 << 20;
 
 /// Allocating or copying this many bytes costs one unit.
 pub(super) const BYTES_PER_UNIT: usize = 16;
 
-/// The weight of instructions: each costs one more unit per this many bytes of the largest allocation.
+/// Each instruction is surcharged one unit per this many bytes of the largest allocation so far. After an allocation of
+/// 1 MiB, that is 32 units. Metered passes use a multiple of this value; see `tick`.
 const WEIGHT_BYTES: usize = 32 << 10;
 
 /// Traversing this many bytes of a table's empty slots costs one unit.
@@ -146,20 +154,21 @@ pub(super) fn build_within_limit<T>(
 #[derive(Default)]
 pub(super) struct Budget {
     pass: Pass,
-    /// Whether the work inside table operations is sampled, as it is from wire level 23.
+    /// Whether the sandbox samples tables for rehashes (see `SAMPLING_MAX`), as it does from wire level 23.
     pub(super) samples_tables: bool,
     /// Whether the sandbox's sampling code is running, rather than the script.
     pub(super) is_sampling: Cell<bool>,
     /// The instructions that sampling has used.
     sampling_instructions: Cell<u64>,
-    /// Tracks chains of metatables, if tables are sampled. Only a fresh interpreter runs long enough to be charged for
-    /// them.
+    /// Measures chains of metatables, which Lua follows inside one instruction. Present only with `samples_tables`. A
+    /// trial is never charged for them; see `tick`.
     pub(super) inheritance: RefCell<Option<Inheritance>>,
     meter: RefCell<Meter>,
     /// The lists of this run whose elements are created only on access.
     pub(super) lazy: LazyLists,
     /// The length of the longest list in any command's reply.
     longest_list: Cell<usize>,
+    /// Whether this run is in a reused interpreter, and so has the lower limits.
     is_trial: Cell<bool>,
     instructions: Cell<u64>,
     charges: Cell<u64>,
@@ -167,7 +176,7 @@ pub(super) struct Budget {
     /// fresh one.
     surcharges: Cell<u64>,
     /// The most bytes allocated within one tick, or the length of the longest string given to the script if that is
-    /// more.
+    /// more. It is an estimate of the largest value that one instruction can work on.
     largest_allocation: Cell<usize>,
     /// The heap size from which the next tick measures growth.
     heap_at_last_tick: Cell<usize>,
@@ -181,8 +190,11 @@ impl Budget {
         Self { pass, samples_tables, ..Self::default() }
     }
 
-    /// Returns after how many real instructions Lua must call `tick`. The guards for sampling tables add up to a
-    /// quarter to a script's instructions, so a tick is that much longer, and still counts as `TICK_INSTRUCTIONS`.
+    /// Returns after how many real instructions Lua must call `tick`.
+    ///
+    /// To sample tables, the script is rewritten with extra calls (`instrument`), which add up to a quarter to its
+    /// instructions. The script should not pay for those. So a tick is then a quarter longer, but still counts as
+    /// `TICK_INSTRUCTIONS`.
     pub(super) fn tick_length(&self) -> u32 {
         TICK_INSTRUCTIONS + u32::from(self.samples_tables) * TICK_INSTRUCTIONS / 4
     }
@@ -208,7 +220,8 @@ impl Budget {
         self.aborted.set(None);
     }
 
-    /// Records the baseline just before the script's first instruction. `used` is the interpreter's heap size.
+    /// Records the state just before the script's first instruction: the interpreter's heap size, and the length of the
+    /// script's longest argument.
     pub(super) fn record_baseline(&self, used: usize, longest_argument: usize) {
         self.largest_allocation.set(longest_argument);
         self.heap_at_last_tick.set(used);
@@ -289,17 +302,19 @@ impl Budget {
         }
     }
 
-    /// Charges for the empty slots that a table traversal may visit.
+    /// Adds a surcharge for the empty slots that a table traversal may visit.
     ///
-    /// Lua skips empty slots inside one instruction, and does not report how many there are. So this charges the lower
-    /// of two upper bounds: the slots that the script could have emptied with its instructions so far, and the slots
-    /// that its largest table could have. A trial uses only the first bound, because it does not measure allocations.
+    /// A table keeps its slots when a script removes its keys. A later traversal skips those empty slots inside one
+    /// instruction, and Lua does not report how many there are. Two things limit their number: how many the script
+    /// could have emptied with its instructions so far, and how many its largest table could have. The surcharge is the
+    /// lower of the two. A trial uses only the first, because it does not measure allocations.
     pub(super) fn charge_traversal(&self) -> mlua::Result<()> {
         if !self.is_metered() {
             return Ok(());
         }
         let bound_by_instructions = self.instructions.get() / INSTRUCTIONS_PER_SCANNED_UNIT;
-        // `build_values` keeps the tables of replies out of `largest_allocation`, so they count by their length.
+        // `largest_allocation` leaves out the tables that were built from commands' replies (`build_values`). Account
+        // for those by the length of the longest one.
         let largest_table_bytes = self.largest_allocation.get().max(4 * self.longest_list.get());
         let bound_by_size = (largest_table_bytes / SCANNED_BYTES_PER_UNIT) as u64;
         let work = if self.is_trial.get() {
@@ -314,8 +329,11 @@ impl Budget {
         self.charge(0)
     }
 
-    /// Runs `build`, which creates Lua values from `bytes` bytes of input. The next tick does not count their memory as
-    /// growth. Only their longest string, of `longest` bytes, adds to the weight of instructions.
+    /// Runs `build`, which creates Lua values for the script from `bytes` bytes of input, such as a command's reply.
+    ///
+    /// The next tick does not count their memory as heap growth. Otherwise a reply with many small strings would look
+    /// like one large allocation, and make all later instructions expensive. Only the length of the longest string
+    /// among them, `longest`, counts towards `largest_allocation`.
     pub(super) fn build_values<T>(
         &self,
         lua: &Lua,
@@ -331,8 +349,9 @@ impl Budget {
         built
     }
 
-    /// Accounts for the instructions since the last call, and fails if a limit is exceeded. In a fresh interpreter it
-    /// also adds the surcharges, and collects garbage when that is due.
+    /// Accounts for the instructions since the last call, and fails if a limit is exceeded. If the tick falls into the
+    /// sandbox's sampling code, it counts only towards the allowance for sampling. In a fresh interpreter this also
+    /// adds the surcharges, and collects garbage when that is due.
     pub(super) fn tick(&self, lua: &Lua) -> mlua::Result<()> {
         if self.is_sampling.get() {
             self.sampling_instructions
@@ -356,8 +375,8 @@ impl Budget {
         let used = lua.used_memory();
         let grown = used.saturating_sub(self.heap_at_last_tick.get());
         self.largest_allocation.set(self.largest_allocation.get().max(grown));
-        // Instructions weigh less in metered passes, because the meter charges for long strings itself and its guards
-        // add instructions.
+        // The surcharge per instruction is lower if the meter runs. The meter charges for long strings itself, and the
+        // calls that report to it are counted as instructions too.
         let weight_bytes = match self.pass {
             Pass::Unmetered => WEIGHT_BYTES,
             Pass::Estimated => 2 * WEIGHT_BYTES,
@@ -365,18 +384,23 @@ impl Budget {
         };
         let weight = self.largest_allocation.get() / weight_bytes;
         let mut surcharge = grown / BYTES_PER_UNIT + weight * TICK_INSTRUCTIONS as usize;
-        // A trial does not track metatable chains, and a fresh interpreter must not stop a script that a trial would
-        // have finished. So charge for chains only beyond a trial's limit on instructions.
+        // One replica may finish a script in a trial, while another has to repeat it in a fresh interpreter, and both
+        // must get the same result. A trial does not track chains of metatables. So charge for them only after more
+        // instructions than any trial may execute.
         if self.instructions.get() > TRIAL_INSTRUCTIONS_MAX
             && let Some(inheritance) = &mut *self.inheritance.borrow_mut()
         {
             surcharge += inheritance.tick() * self.tick_length() as usize;
         }
+        // Strings with colliding hashes slow down the creation of further ones. An early collection frees those that
+        // are garbage.
         let has_many_collisions =
             self.meter.borrow().wants_collection((used / BYTES_PER_UNIT) as u64);
         if used >= self.collect_at.get() || has_many_collisions {
-            // A collection also restarts Lua's automatic collector, so stop that again after each one. Garbage must be
-            // collected only here, at points that are the same at every replica.
+            // Garbage must be collected only here, at points that are the same at every replica. But a full collection
+            // restarts Lua's automatic collector, so stop that again after each one. `forget_collected` may run a
+            // second collection, to update the meter's list of colliding strings, and `forgetting_work` is the cost of
+            // that update.
             self.meter(|meter| meter.forgetting_work())?;
             lua.gc_collect()?;
             lua.gc_stop();

@@ -1,4 +1,4 @@
-//! Predicts the collisions in Lua 5.1's hash tables, so that the meter can charge a script for them. Lua does not
+//! Predicts the collisions in Lua 5.1's hash tables, so that `meter` can charge them to a script's budget. Lua does not
 //! report them.
 //!
 //! Lua keeps every string once, in a chained hash table, and hashes at most 32 of its bytes. Strings of one length that
@@ -19,8 +19,8 @@ const FREE_LINKS: u32 = 4;
 /// The work of following one link, usually a cache miss.
 const LINK_WORK: u64 = 2;
 
-/// Comparing this many bytes costs one unit of work. Strings that differ within a prefix of this length cost only the
-/// link.
+/// Comparing this many bytes costs one unit of work. If two strings differ within a prefix of this length, comparing
+/// them costs nothing beyond `LINK_WORK`.
 pub(super) const COMPARED_BYTES_PER_UNIT: usize = 128;
 
 /// The initial size of a modelled table.
@@ -36,7 +36,8 @@ pub(super) struct InsertionCost {
 #[derive(Default)]
 pub(super) struct Strings {
     all: Chains<false>,
-    /// Long strings, chained by their hash and prefix. Comparing two strings of one such chain reads beyond the prefix.
+    /// The strings of at least `COMPARED_BYTES_PER_UNIT` bytes, chained by their hash together with their prefix of
+    /// that length. To compare two strings of one such chain, Lua must read beyond the prefix, which costs extra work.
     same_prefix: Chains<false>,
 }
 
@@ -145,7 +146,8 @@ impl<const HAS_ODD_MODULUS: bool> Chains<HAS_ODD_MODULUS> {
     }
 }
 
-/// Returns Lua's hash of a string and, for a long string, a second hash that also covers its prefix.
+/// Returns Lua's hash of a string. For a long string it also returns the hash for `Strings::same_prefix`, which depends
+/// on the prefix too.
 fn hashes(bytes: &[u8]) -> (u32, Option<u32>) {
     let (hash, prefix) = (string_hash(bytes), bytes.get(..COMPARED_BYTES_PER_UNIT));
     (hash, prefix.map(|prefix| hash ^ XxHash3_64::oneshot(prefix) as u32))

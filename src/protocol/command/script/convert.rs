@@ -16,7 +16,7 @@ const REPLY_DEPTH_MAX: usize = 16;
 /// The significant digits with which Lua converts a number to a string.
 pub(super) const LUA_DIGITS: i32 = 14;
 
-/// The work charged for determining which kind of reply a table represents.
+/// The units of work that a script's budget is charged for finding out which kind of reply a table represents.
 const TABLE_WORK: u64 = 50;
 
 /// Returns a value as an `f64`, if it is a number.
@@ -202,7 +202,8 @@ impl ScriptReplyBuilder<'_> {
         }
     }
 
-    /// Makes sure that `table` really holds its elements, and charges for traversing it.
+    /// Fills `table` with its elements if it is a lazy list (see `lazy`), and charges the script's budget for
+    /// traversing it.
     fn prepare_traversal(&self, table: &Table) -> mlua::Result<()> {
         lazy::materialize(self.lua, self.budget, table)?;
         self.budget.charge_traversal()
@@ -212,7 +213,8 @@ impl ScriptReplyBuilder<'_> {
     fn convert_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Answer> {
         let mut all = Vec::new();
         self.budget.meter(|_| TABLE_WORK)?;
-        // A lazy list is an empty table that stands for a command's reply. Return that reply as Lua would have seen it.
+        // A lazy list is an empty table that stands for a command's array reply, whose elements Lua fetches on demand.
+        // Return those elements as if they had passed through Lua, where a double becomes a string.
         if let Some(elements) = self.budget.lazy.elements(table) {
             self.bytes += elements.iter().map(Answer::bytes).sum::<usize>();
             let as_in_lua = |element: &Answer| match element {

@@ -1,7 +1,8 @@
 //! The `redis` library of Lua scripts, and a deterministic `math.random`.
 //!
-//! `Host` executes the commands that a script calls. Each is charged to the script's budget as *work*, whose unit is
-//! about one Lua instruction. `Budget::charge` always applies, and `Budget::meter` only from wire level 22.
+//! `Host` executes the commands that a script calls. It charges each to the script's budget as *work*, whose unit is
+//! about one Lua instruction. `Budget::charge` applies at every wire level. `Budget::meter` adds the charges that came
+//! with level 22, and does nothing below that level.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -26,7 +27,8 @@ use crate::protocol::store::Kind;
 const COMMAND_WORK: u64 = 100;
 const CELL_WORK: u64 = 100;
 
-/// From wire level 22, the work of each argument, and of each element that a [`COMBINING`] command reads.
+/// The work charged from wire level 22 for each argument of a command, and for each element that one of the `COMBINING`
+/// commands reads.
 const ARGUMENT_WORK: u64 = 5;
 const COMBINED_ELEMENT_WORK: u64 = 30;
 
@@ -51,8 +53,8 @@ const COMBINING: [&str; 7] = ["sdiff", "sinter", "sort", "sunion", "zdiff", "zin
 /// The longest message that a script may publish, as for `PUBLISH`.
 const MESSAGE_BYTES_MAX: usize = 1_000_000;
 
-/// Commands whose time grows with their keys' sizes although their replies may be short, so that charging for the reply
-/// is not enough. The list must be sorted.
+/// Commands whose time grows with the size of the values that they touch, although their replies may be short. Charging
+/// for the reply is not enough for these, so `charge_linear` also charges by that size. The list must be sorted.
 const LINEAR: &[&str] = &[
     "append",
     "bitcount",
@@ -187,7 +189,8 @@ impl<'h, 'd> Host<'h, 'd> {
         } else {
             answer
         };
-        // A long list of strings whose hashes collide may become a *lazy* list, whose elements are created on access.
+        // Creating many Lua strings whose hashes collide takes quadratic time. Such a reply may become a *lazy* list
+        // instead, which creates each string when the script reads it.
         if let Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) =
             &answer
             && !self.cx.context.is_resp3
@@ -225,8 +228,9 @@ impl<'h, 'd> Host<'h, 'd> {
         if let Some(refusal) = self.refusal(&call) {
             return Ok(error_reply(refusal));
         }
-        // A command that is not about keys has no step, and the filter drops the step of one that Redis bans from
-        // scripts. Both go to `execute_keyless`, which executes a few commands and refuses the rest.
+        // A `Step` is what a shard executes for a command. There is none for a command that is not about keys, and the
+        // filter discards it for one that Redis bans from scripts. Both kinds go to `execute_keyless`, which executes a
+        // few commands and refuses the rest.
         let answer =
             match call.step(self.cx.now(), None).filter(|_| !command.flags.has(Flags::NOSCRIPT)) {
                 Some(Ok(step)) => self.perform(&call, &step)?,
@@ -237,8 +241,8 @@ impl<'h, 'd> Host<'h, 'd> {
             };
         let cells = self.cx.cells_written() - cells_before;
         self.has_written |= command.flags.has(Flags::WRITE);
-        // A stream read may find its reply too long only after it has marked entries as delivered. Aborting the script
-        // undoes that.
+        // A stream read may find that its reply is too long (`TooMuch`) only after it has marked entries as delivered.
+        // The script is then aborted, which undoes those writes.
         let is_half_done = cells > 0 && answer == Answer::Refused(Refused::TooMuch);
         if is_half_done || self.cx.exceeds_write_limit() || self.published_bytes > MEMORY_BYTES_MAX
         {
@@ -272,7 +276,8 @@ impl<'h, 'd> Host<'h, 'd> {
         }
     }
 
-    /// Executes a command on keys, after charging for the work that its reply will not show.
+    /// Executes a command on keys. A command that may do much more work than its reply's size suggests is charged for
+    /// that work first.
     fn perform(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<Answer> {
         let (cx, name) = (&mut *self.cx, call.command.name);
         let describe_command =
@@ -322,8 +327,9 @@ impl<'h, 'd> Host<'h, 'd> {
         let elements = sizes.iter().sum::<usize>() as u64;
         self.budget.charge(elements)?;
         if COMBINING.iter().any(|prefix| name.starts_with(prefix)) {
-            // `SINTER` and `SDIFF` copy one set and look up its members in the others, so they are charged by that
-            // set's size. The first key of a `STORE` form is the destination, which is not read.
+            // `SINTER` copies the smallest set and `SDIFF` the first, and both look up its members in the other sets.
+            // So they are charged for that set's size times the number of sets. The first key of a `STORE` form is the
+            // destination, which is not read.
             let inputs = sizes.get(usize::from(name.ends_with("store"))..).unwrap_or_default();
             let copied = match name {
                 _ if name.starts_with("sinter") => inputs.iter().min(),

@@ -3,8 +3,9 @@
 //!
 //! A script can change a metatable at any time, so a chain cannot be measured once when it is built. Instead, the
 //! sandbox (`tables.lua`) remembers the tables that most recently got a metatable, and `Inheritance` measures their
-//! chains in turn while the script runs. It does so on *ticks*: the budget's checks, which run after a fixed number of
-//! instructions.
+//! chains in turn while the script runs. It does so on *ticks*: the checks of the script's limit on work, which run
+//! after a fixed number of instructions. Every instruction is charged as if it had followed the longest chain found so
+//! far.
 
 use mlua::{Table, Value};
 
@@ -14,13 +15,13 @@ const LINKS_MAX: usize = 100;
 /// A chain of up to this length costs nothing extra.
 const FREE_LINKS: usize = 10;
 
-/// The ticks between two samples.
+/// One table's chains are measured every this many ticks.
 const SAMPLE_TICKS: usize = 4;
 
 /// Tracks the longest metatable chain seen in one run of a script.
 pub(super) struct Inheritance {
-    /// A ring buffer of the tables that most recently got a metatable, from index 1. `tables.lua` fills it as
-    /// `sampled`.
+    /// A ring buffer of the tables that most recently got a metatable, from index 1. `tables.lua` fills it, and calls
+    /// it `sampled`.
     tables: Table,
     ticks: usize,
     /// The length of the longest chain so far.
@@ -32,7 +33,7 @@ impl Inheritance {
         Self { tables, ticks: 0, longest: 0 }
     }
 
-    /// Counts a tick, and returns the extra work that each of its instructions may have spent on following a chain.
+    /// Counts a tick. Returns the extra work to charge for each instruction since the last tick.
     pub(super) fn tick(&mut self) -> usize {
         self.ticks += 1;
         if self.ticks.is_multiple_of(SAMPLE_TICKS)

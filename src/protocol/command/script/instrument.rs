@@ -1,9 +1,13 @@
 //! Rewrites a Lua source so that its operators report to the [meter](super::meter) and are [portable](super::portable),
 //! and estimates the compiler's work.
 //!
-//! Lua has no hooks for operators, so the rewriter inserts calls of functions, called *guards*, which the sandbox
-//! defines under the prefix `__quorumor_`. A script first runs in the meter's *estimated* pass, which has few guards.
-//! If its estimated work is too high, it restarts in the *exact* pass, which has all of them.
+//! Every replica must get the same result from a script, and charge it the same work. Counting instructions misses the
+//! *hidden work* inside a single one, such as comparing two long strings, so the meter measures that. Lua has no hooks
+//! for operators. The rewriter therefore inserts calls of functions, called *guards*, which the sandbox defines under
+//! the prefix `__quorumor_`.
+//!
+//! A script first runs in the meter's *estimated* pass, which has few guards and assumes the worst for each
+//! instruction. If that estimate gets too high, the script restarts in the *exact* pass, which has all guards.
 //!
 //! | Source | Becomes | The guard | In which pass |
 //! |---|---|---|---|
@@ -14,6 +18,10 @@
 //! | `a + b`, `a < b` | `operand(a) + operand(b)`, `operand(a) < b` | Charges for converting or comparing a long string | Exact |
 //! | `t[k]` | `t[index(k)]` | Charges for the key's hash collisions | Exact |
 //! | `#t` | `#sized(t)` | Supplies the length of a lazy list | Exact |
+//!
+//! A *lazy list* is a table whose elements are created only when they are read (`lazy.rs`). The guard `key` refuses
+//! keys that would make replicas differ. Given the table too, it checks some of the stores, and charges for the times
+//! that Lua has rebuilt that table (`tables.lua`).
 //!
 //! The rewriter is a recursive-descent reader that finds expressions without parsing statements, and accepts any input.
 //! It records its edits by token position, and `output` applies them. Line numbers stay the same.
@@ -27,7 +35,8 @@ use super::source::{GUARD, next_token};
 /// The nesting depth at which the rewriter stops recursing. Lua itself refuses sources that nest more than 200 levels.
 const DEPTH_MAX: usize = 220;
 
-/// The longest table path that is passed to the key guard: a variable and two keys, as in `tables.lua`.
+/// The most parts of a path to a table that the guard `key` accepts (`tables.lua`): a variable and two keys, as in
+/// `t.a.b`.
 const PATH_MAX: usize = 3;
 
 /// A rewritten source.
@@ -39,10 +48,11 @@ pub(super) struct Instrumented {
 /// The cost of a source, apart from executing its instructions.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cost {
-    /// The compiler's work beyond reading the source: hash collisions among constants, and walks to the end of jump
-    /// lists. Lua walks such a list for each `and`, `or`, `elseif` and `break` that it appends, so the nth one costs n.
+    /// The compiler's work beyond reading the source. One part is hash collisions among constants. The other is
+    /// quadratic in the number of `and`, `or`, `elseif` and `break`: Lua keeps their pending jumps in linked lists, and
+    /// walks to the end of a list to append one. So the nth in a list costs n.
     pub(super) compiling: u64,
-    /// The most extra work that the source's constants can cause inside one instruction.
+    /// The most hidden work that one of the source's constants can cause in a single instruction.
     pub(super) hidden_work_max: u64,
 }
 
@@ -163,15 +173,19 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Turns the binary operation from `start` to the current token into a call of `guard`, by replacing the token
-    /// `operator` with a comma. Extra parentheses prevent a tail call, which would lose the line number.
+    /// `operator` with a comma. The call gets extra parentheses. Otherwise `return a % b` would become a tail call, and
+    /// an error in it would lose its line number.
     fn rewrite_as_call(&mut self, start: usize, operator: usize, guard: &str) {
         self.commas.push(operator);
         self.wrap(start..self.cursor, guard);
         self.enclose(start..self.cursor, "(".to_owned());
     }
 
-    /// Guards the operand of `..` from `start` to the current token, so that a NaN prints without a sign. A variable
-    /// gets an inline test instead of a call, so that Lua's error can still name it. A literal needs no guard.
+    /// Guards the operand of `..` from `start` to the current token, so that a NaN prints without a sign, which differs
+    /// between platforms. A literal needs no guard.
+    ///
+    /// A variable `x` becomes `(x~=x and 'nan' or x)` instead of a call, so that Lua's error message can still name `x`
+    /// if it cannot be concatenated.
     fn guard_concat_operand(&mut self, start: usize) {
         match self.token(start) {
             name if self.cursor == start + 1 && is_name(name) => {
@@ -201,7 +215,8 @@ impl<'a> Rewriter<'a> {
                     .get(quote_length..token.len().saturating_sub(quote_length))
                     .unwrap_or_default();
                 self.cost.compiling += strings.add(text).work;
-                // Any escape may stand for a zero byte, which `operand_work` would count as 2.
+                // `text` is the literal as written, with its escapes undecoded. Any escape may stand for a zero byte,
+                // for which `operand_work` charges 2, so add that for each backslash.
                 let work = operand_work(text) + 2 * memchr::memchr_iter(b'\\', text).count() as u64;
                 self.cost.hidden_work_max =
                     self.cost.hidden_work_max.max(work).max(strings.lookup_work(text));
@@ -261,8 +276,8 @@ impl<'a> Rewriter<'a> {
             if !self.read_term() {
                 return;
             }
-            // Only a comparison of two strings hides work. So the left side needs no guard if either side is a length
-            // or a literal number.
+            // A comparison has hidden work only if both sides are strings, so guarding the left side is enough. Even
+            // that is unnecessary if either side is a length (`#t`) or a literal number.
             let may_be_string = self.token(start) != b"#"
                 && !(self.cursor == start + 1 && is_number(self.token(start)));
             if let Some(left) = left_of_comparison.take().filter(|_| may_be_string && self.is_exact)
@@ -379,9 +394,9 @@ impl<'a> Rewriter<'a> {
     /// Reads the field accesses, indexes and calls after a name or a closing parenthesis.
     fn read_suffixes(&mut self) {
         let text = |token: &[u8]| String::from_utf8_lossy(token).into_owned();
-        // The variable and keys that lead to the current value, such as `t` and `'a'` for `t.a`. A key guard gets them
-        // as extra arguments, to find the table. The path becomes `None` once it is too long, or has a part that is not
-        // safe to evaluate twice.
+        // The variable and keys that lead to the current value, such as `t` and `'a'` for `t.a`. The guard `key` gets
+        // them as extra arguments, to find the table. The path becomes `None` once it is too long, or has a part that
+        // is not safe to evaluate twice, such as a call.
         let mut path = Some(self.token(self.cursor - 1))
             .filter(|token| is_name(token))
             .map(|token| vec![text(token)]);

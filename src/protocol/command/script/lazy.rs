@@ -1,12 +1,16 @@
-//! Lazy lists, whose strings are created in Lua one at a time.
+//! Lazy lists: array replies to a script, whose strings are created in Lua only when the script reads them.
 //!
-//! Lua compares each new string with all existing ones whose hashes [collide](super::chains). For a reply with 30,000
-//! such strings that makes 450 million comparisons, which exceeds a script's budget. But a script that iterates over
-//! the list needs only one string at a time. So it gets an empty table whose metatable fetches elements, and
-//! `exact.lua` hides the difference. An operation that needs the real table *materializes* it first.
+//! Lua compares each new string with all existing ones whose hashes [collide](super::chains). Converting a reply with
+//! 30,000 such strings at once takes 450 million comparisons, which exceeds a script's budget. But a script that
+//! iterates over the list needs only one string at a time. So the script gets an empty table, whose metatable fetches
+//! each element on access. The sandbox's Lua code in `exact.lua` makes that table look like an ordinary list. An
+//! operation that needs the real table *materializes* it first, by filling in all elements.
 //!
-//! Only the [meter](super::meter)'s exact pass uses lazy lists. A script restarts in that pass once its collisions have
-//! cost too much.
+//! The [meter](super::meter) first runs a script with only an estimate of its work. If that estimate grows too large,
+//! as it does with many collisions, the script restarts in an *exact pass*, which charges each operand. Only that pass
+//! uses lazy lists.
+//!
+//! *Work* is what the budget counts. Its unit is about one Lua instruction.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -18,13 +22,14 @@ use super::chains::Strings;
 use super::convert;
 use crate::protocol::command::operation::Answer;
 
-/// A list is lazy if the collisions among its strings would cost more than this.
+/// A list is lazy if the collisions among its strings would cost more work than this.
 const COLLISION_WORK_MAX: u64 = 100_000;
 
 /// A shorter list is never lazy, so it is not examined for collisions.
 const ELEMENTS_MIN: usize = 256;
 
-/// The maximum number of lazy lists in a run. Each holds one of mlua's few thousand references.
+/// The maximum number of lazy lists that a script has at once. Each uses one of the few thousand references to Lua
+/// values that mlua allows.
 const LISTS_MAX: usize = 256;
 
 /// The work of examining one element for collisions, and of fetching one.
@@ -54,7 +59,8 @@ impl LazyLists {
     }
 }
 
-/// Returns a lazy list of `elements`, if their hashes collide and the run's limits allow another lazy list.
+/// Returns a lazy list of `elements`, if their hashes collide too much. Returns `None` if an ordinary table must be
+/// used instead, also when the lazy lists have reached their limit in number or in bytes.
 pub(super) fn try_create(
     lua: &Lua,
     budget: &Budget,

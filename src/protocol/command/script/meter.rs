@@ -1,14 +1,18 @@
-//! Measures *hidden work*: the work inside single Lua instructions, which an instruction count misses. Its unit is
+//! Measures *hidden work*: the work inside single Lua instructions, which an instruction count misses. For example, one
+//! instruction can compare two strings of a megabyte, or walk a long chain of hash collisions. The unit of work is
 //! about one ordinary instruction. Applies from wire level 22.
 //!
-//! The strings that a script creates are charged for their hash [collisions](super::chains), except for some short
-//! ones. Comparisons, conversions and table lookups are too frequent to be charged one by one. So a script first runs
-//! in an *estimated* pass, which assumes that each instruction is the most expensive one possible with the values
-//! created so far. If that estimate grows too large, the script restarts in an *exact* pass, which charges each operand
-//! and garbage-collects colliding strings early.
+//! When a script creates a string, it is charged for the string's hash [collisions](super::chains), unless that is one
+//! of its first short strings. Comparisons, conversions and table lookups are too frequent to be charged one by one, so
+//! a script may run twice:
+//!
+//! 1. The *estimated* pass assumes that every instruction is the most expensive one possible with the values created so
+//!    far. If the total stays small, the hidden work was harmless.
+//! 2. Otherwise the script restarts in an *exact* pass, which charges for each operand and lookup. It also collects
+//!    garbage early if many strings collide, which shortens their chains.
 //!
 //! All replicas must charge the same, so nothing here depends on the allocator or on earlier scripts. The exception is
-//! those garbage collections, but an exact pass always has a fresh interpreter.
+//! which strings such a garbage collection frees. That is safe, because an exact pass always has a fresh interpreter.
 
 use std::rc::Rc;
 
@@ -22,16 +26,17 @@ use super::convert;
 const ESTIMATE_MAX: u64 = 50_000_000;
 
 /// The work of collisions counts this many times in the estimate, so that a script with many collisions restarts early.
-/// The exact pass is also charged for the estimated pass, so an early restart leaves it more of the budget.
+/// That helps the script: the work of the estimated pass counts against the budget of the exact pass.
 const COLLISION_FACTOR: u64 = 8;
 
-/// The hidden work per instruction that the estimate ignores.
+/// The estimate ignores this much hidden work in each instruction.
 const HIDDEN_WORK_FREE: u64 = 8;
 
-/// The work of measuring a value. Recording a new value costs the same again.
+/// The work of measuring a string or number for the meter. A value that is new costs the same again, for adding it to
+/// the meter's tables.
 const VALUE_WORK: u64 = 20;
 
-/// The first `UNMEASURED_STRINGS` strings of up to `SHORT_BYTES` in a run are not measured, which spares most scripts
+/// The first `UNMEASURED_STRINGS` strings of up to `SHORT_BYTES` in a pass are not measured, which spares most scripts
 /// the cost. `meter.lua` has the same two numbers.
 const UNMEASURED_STRINGS: u32 = 64;
 const SHORT_BYTES: usize = 64;
@@ -51,19 +56,20 @@ pub(super) enum Pass {
     Exact,
 }
 
-/// Tracks the values that one run has created, and the hidden work that they can cause.
+/// Tracks the values that one pass of a script has created, and the hidden work that they can cause.
 #[derive(Default)]
 pub(super) struct Meter {
     is_exact: bool,
     /// How many short strings have gone unmeasured so far.
     unmeasured_strings: u32,
+    /// Models of Lua's hash tables for strings and for numeric keys, which predict their collisions.
     strings: Strings,
     numbers: Numbers,
-    /// The most work that one instruction can hide.
+    /// The most hidden work that one instruction can do with the values created so far.
     hidden_work_max: u64,
     /// An upper bound on the hidden work so far, with collisions weighted by `COLLISION_FACTOR`.
     estimate: u64,
-    /// In an exact pass, the strings in long hash chains. A garbage collection reveals which of them were unused.
+    /// In an exact pass, the strings in long hash chains. `forget_collected` finds out which of them were garbage.
     colliding_strings: Vec<Vec<u8>>,
     /// The work of collisions since the last garbage collection.
     collision_work: u64,
@@ -159,7 +165,8 @@ impl Meter {
         self.hidden_work_max = self.hidden_work_max.max(work);
     }
 
-    /// Adds one tick, that is `TICK_INSTRUCTIONS` instructions, to the estimate.
+    /// Adds to the estimate the most hidden work that one tick could have done. A tick is `TICK_INSTRUCTIONS`
+    /// instructions.
     pub(super) fn tick(&mut self) {
         self.estimate = self.estimate.saturating_add(self.tick_estimate());
     }
@@ -173,8 +180,9 @@ impl Meter {
         self.hidden_work_max.saturating_sub(HIDDEN_WORK_FREE) * u64::from(TICK_INSTRUCTIONS)
     }
 
-    /// Whether collisions have cost enough to justify a garbage collection, which may shorten the chains: more than
-    /// twice `collection_work`, and more than `collision_work_min`.
+    /// Whether an exact pass should collect garbage now, which may shorten the hash chains. `collection_work` is what
+    /// that would cost. Collisions must have cost more than twice as much since the last collection, and more than
+    /// `collision_work_min`.
     pub(super) fn wants_collection(&self, collection_work: u64) -> bool {
         self.is_exact && self.collision_work > self.collision_work_min.max(2 * collection_work)
     }

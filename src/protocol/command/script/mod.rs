@@ -1,24 +1,25 @@
 //! Lua 5.1 scripts. `Script::compile` checks and prepares a source once, and an `Invocation` is one call of it.
 //!
-//! In strong mode every voter that follows the log runs a script that may write, so its result may depend only on its
-//! arguments, the keys and the [`Moment`](super::operation::Moment):
+//! In strong mode, a script that may write runs at every voter that follows the log, and all must get the same result.
+//! That result may therefore depend only on the script's arguments, the keys and the `Moment`, which is the time and
+//! random seed that the proposer chose. These are the other things that could affect it:
 //!
 //! | What could differ between replicas | Remedy (and where it is) |
 //! |---|---|
-//! | Table order and `#` depend on the addresses of keys | Tables and functions cannot be keys (`source`) |
-//! | Table order and `#` also depend on when garbage is collected | Collection runs only at points that the script determines (`budget`) |
+//! | A table's order and length (`#`), because Lua hashes some keys by their address | Tables and functions cannot be keys (`source`) |
+//! | The same two, because they depend on when garbage is collected | Collection runs only at points that the script determines (`budget`) |
 //! | Addresses in `tostring` | Objects are numbered in order of appearance (`prelude.lua`) |
-//! | Time, random numbers | Both come from the moment (`host`) |
-//! | When a limit is reached | Limits count instructions and bytes; only a fresh interpreter may decide that one is exceeded (`runtime`) |
-//! | Work inside one instruction, such as hash collisions | Predicted from the script's values (`meter`), or sampled (`tables.lua`, `inheritance`) |
-//! | The processor and the C library | Our own functions (`portable`), checked by [`fingerprint`] |
+//! | Time, random numbers | Both come from the `Moment` (`host`) |
+//! | When a script is stopped | Limits count instructions and bytes, not time. A script that exceeds one in a reused interpreter runs again in a fresh one, which decides (`runtime`) |
+//! | The time that one instruction takes, as with hash collisions | That work is predicted from the script's values (`meter`), or from samples of its tables (`tables.lua`, `inheritance`) |
+//! | Results of the processor and the C library | Our own functions replace them (`portable`), and `fingerprint` checks that builds agree |
 //! | Error texts of dependencies | Replaced with our own (`runtime`, `document`) |
 //! | State left by earlier scripts | Globals and libraries are read-only (`prelude.lua`) |
 //! | The order of `KEYS` and `SCAN` | Sorted (`host`) |
 //!
-//! In strong mode, a script runs as its task's wire level demands. Level 21 is the behaviour of release 0.2.0. Level 22
-//! adds the meter and `portable`, and replaces the dependencies' error texts. Level 23 adds the sampling of tables. In
-//! eventual mode a script always has all of these.
+//! Voters of different releases must agree too. So in strong mode, a script runs with the behaviour of the wire level
+//! in its task. Level 21 is that of release 0.2.0. Level 22 adds `meter` and `portable`, and replaces the dependencies'
+//! error texts. Level 23 adds the sampling of tables. In eventual mode a script always has all of these.
 
 mod bit;
 mod budget;
@@ -58,7 +59,7 @@ use crate::protocol::store::Store;
 /// The maximum size of a script's source.
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 
-/// The most work, in about Lua instructions, that compiling may take beyond reading the source.
+/// The most work that compiling may take, beyond reading the source. The unit is about one Lua instruction.
 const COMPILING_WORK_MAX: u64 = 20_000_000;
 
 /// The compression level of a script's code: zlib's default.
@@ -123,7 +124,8 @@ impl Script {
             ));
         }
         let (flags, lua_source) = source::split_shebang(body)?;
-        // Instrument as for a run's first pass at the latest wire level.
+        // `instrument` inserts the calls that measure a script's work, and also estimates the cost of compiling. Use
+        // the settings of a script's first attempt to run at the latest wire level.
         let (is_exact, samples_tables) = (false, true);
         if instrument::instrument(lua_source, is_exact, samples_tables).cost.compiling
             > COMPILING_WORK_MAX
@@ -134,7 +136,8 @@ impl Script {
         }
         runtime::check_syntax(lua_source)?;
         let prepared = source::prepare(lua_source)?;
-        // The inserted guards add nesting, which may exceed Lua's limit, so check the result too.
+        // The calls that `prepare` and `instrument` insert nest expressions more deeply, which may exceed Lua's limit.
+        // So check the result too.
         runtime::check_syntax(&instrument::instrument(&prepared, is_exact, samples_tables).source)?;
         Ok(Self {
             sha: sha1_hex(body),
@@ -190,6 +193,7 @@ impl<'a> Invocation<'a> {
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
         // A script's `SELECT` and `redis.setresp` must not outlast it.
         let context = cx.context;
+        // Let the script's commands see its own earlier writes.
         cx.stage();
         let answer = runtime::run(cx, self);
         cx.context = context;

@@ -69,6 +69,7 @@ fn unpack(
         .ok_or_else(|| library_error(lua, "Start offset greater than input length."))?;
     let (mut source, mut values) =
         (rmp_serde::Deserializer::new(Cursor::new(rest)), MultiValue::new());
+    // MessagePack strings have no escapes, so their bytes are used as they are.
     let decoder = Decoder::new(lua, budget, Value::Nil, |text| text.as_bytes().into(), INVALID);
     while values.len() < count && source.position() < rest.len() as u64 {
         if values.len() == RESULTS_MAX {
@@ -77,6 +78,7 @@ fn unpack(
                 "too many return values at once; use unpack_one or unpack_limit instead.",
             ));
         }
+        // The budget needs the size of the input and of its longest string, which may be as long as the input.
         values.push_back(
             budget.build_values(lua, rest.len(), rest.len(), || decoder.decode(&mut source))?,
         );

@@ -3,13 +3,13 @@
 //!
 //! | Functions | What differs |
 //! |---|---|
-//! | `math.*` | The last digit |
+//! | `math.*` | The last digit of the result |
 //! | `string.format`, `tonumber` with a base | C's `long` has 32 bits on Windows |
 //! | Functions that take an integer | The conversion of a number beyond 64 bits. The replacements follow x86-64. |
 //! | Functions that build a string | The size of their buffer, and so the garbage that counts towards the limits |
 //! | Functions that take a string | Whether a NaN is printed with a sign. The replacements never print one. |
 //!
-//! `portable.lua` wraps the operators and the functions that stay in C.
+//! `portable.lua` does the same for the operators, and wraps the functions that remain implemented in C.
 
 use std::ops::Deref;
 use std::rc::Rc;
@@ -29,7 +29,7 @@ type Unary = fn(f64) -> f64;
 type Binary = fn(f64, f64) -> f64;
 type Edit = fn(&mut [u8]);
 
-/// The app data that marks an interpreter as portable.
+/// Marks an interpreter as portable, by being stored in it as mlua's "app data".
 struct Portable;
 
 /// A string argument, which may be given as a number. In a portable interpreter, a NaN becomes `nan` without a sign.
@@ -180,8 +180,8 @@ fn register_math(lua: &Lua, math: &Table) -> mlua::Result<()> {
 /// `10^-5` equals `1e-5`.
 fn pow(base: f64, exponent: f64) -> f64 {
     let approximation = libm::pow(base, exponent);
-    // The exact method needs a small integer exponent, and a result far enough from overflow and underflow for its
-    // error terms.
+    // The method below needs a small integer exponent. It also tracks rounding errors, which are far smaller than the
+    // result, so the result must not be close to overflow or underflow.
     if exponent.fract() != 0.0
         || exponent.abs() > 1024.0
         || !(1e-280..1e280).contains(&approximation.abs())

@@ -1,14 +1,19 @@
 //! Creates and reuses Lua interpreters, and runs scripts in them.
 //!
 //! Creating an interpreter and compiling a script take far longer than a typical run, so each thread reuses an
-//! interpreter. But its heap differs between replicas, and so does the point at which it would reach a memory limit. A
-//! script therefore runs up to three times, and each repetition first rolls back its writes:
+//! interpreter. But earlier scripts leave their garbage in it, which differs between replicas. A script could then
+//! reach the memory limit at one voter and not at another.
 //!
-//! 1. As a *trial* in the reused interpreter, with a budget so small that the heap cannot matter. Most scripts end
-//!    here.
-//! 2. In a fresh interpreter with the full budget, if the trial exceeded its own.
-//! 3. In another fresh interpreter as an *exact* pass, if the meter's estimate of the work inside single instructions
-//!    was too high. The earlier runs are *estimated* passes (`meter`).
+//! A script's work is limited too. From wire level 22, the *meter* (see `meter`) also accounts for the work inside
+//! single Lua instructions, such as comparing long strings. An *estimated* pass computes only a cheap upper bound on
+//! that work, and a slower *exact* pass measures it.
+//!
+//! A script therefore runs up to three times, and each repetition first rolls back its writes:
+//!
+//! 1. As a *trial* in the reused interpreter, with limits so low that the old garbage cannot affect the result. Most
+//!    scripts end here.
+//! 2. In a fresh interpreter with the full limits, if the trial was aborted. Like the trial, this is an estimated pass.
+//! 3. In another fresh interpreter as an exact pass, if the estimate of the second run grew too high.
 //!
 //! The *sandbox* is the Lua code, from `prelude.lua` to `launch.lua`, that builds a script's read-only globals. It gets
 //! the functions that are written in Rust in the table `native`.
@@ -46,7 +51,7 @@ const CAUGHT_ERROR_WORK: u64 = 1_000;
 /// With little garbage, the heap stays in the processor's cache.
 const GARBAGE_BYTES_MIN: usize = 128 << 10;
 
-/// The maximum size of a source after guard calls have been inserted.
+/// The maximum size of a source after `source::prepare` has inserted its checks of table keys.
 const PREPARED_BYTES_MAX: usize = 8 * SOURCE_BYTES_MAX;
 
 thread_local! {
@@ -65,10 +70,10 @@ struct Runtime {
     redis: Table,
     /// The sandbox's function that runs a compiled script with its `KEYS` and `ARGV`.
     launch: Function,
-    /// Clears the state that `meter.lua` keeps for a run.
+    /// The sandbox's function that clears the state which `meter.lua` keeps for a run. `None` without the meter.
     reset: Option<Function>,
-    /// Compiled scripts by SHA-1. They are kept in Lua's registry. A `Function` would hold one of mlua's few thousand
-    /// references, which a command's arguments need too.
+    /// Compiled scripts by SHA-1. They are kept in Lua's registry, and not as `Function`s. mlua has only a few thousand
+    /// references for such values, and the arguments of the commands that a script calls need them too.
     compiled: BTreeMap<String, (RegistryKey, Cost)>,
     /// The interpreter's heap size after its last garbage collection.
     live_bytes: usize,
@@ -91,8 +96,9 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
         );
     }
     let (savepoint, context) = (cx.savepoint(), cx.context);
-    // A log entry must run with the sandbox of its wire level. In eventual mode no other replica runs the script, so
-    // the latest sandbox is safe.
+    // All voters must get the same result for a log entry, so it runs with the sandbox of the entry's wire level. Level
+    // 22 added the meter. Level 23 added sampling, which detects the work that Lua does inside tables (`tables.lua`).
+    // In eventual mode no other replica runs the script, so the latest sandbox is safe.
     let [is_metered, samples_tables] = [LEVEL_22, LEVEL_23]
         .map(|level| context.level >= Some(level) || cx.mode() == Mode::Eventual);
     let pass = if is_metered { Pass::Estimated } else { Pass::Unmetered };
@@ -108,7 +114,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
         Some(script_result)
             .filter(|script_result| !matches!(script_result, ScriptResult::Aborted(_)))
     });
-    // The work of an estimated pass in a fresh interpreter, which is charged to the exact pass too.
+    // The work of the second run. If a third run follows, it is charged for that work too.
     let mut spent = 0;
     let mut run_fresh = |pass| {
         cx.roll_back(&savepoint);
@@ -134,7 +140,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
         }
         ScriptResult::Aborted(why) => {
             cx.roll_back(&savepoint);
-            // This keeps the transaction from starting another script.
+            // Count the whole limit as used, so that the transaction starts no further script.
             cx.work += WORK_MAX;
             Answer::Misread(why.to_string().into_bytes())
         }
@@ -144,6 +150,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
 }
 
 /// Runs a script in a fresh interpreter. Returns its answer, and the bytes and work that the limits would count.
+/// `script::fingerprint` hashes these, so that members can compare how their builds run Lua.
 pub(super) fn measure(
     cx: &mut Execution<'_>,
     invocation: &Invocation<'_>,
@@ -181,7 +188,8 @@ fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
     lua.load(source).set_name("@user_script").set_mode(ChunkMode::Text).into_function()
 }
 
-/// Returns the innermost cause of an error. A `BadArgument` is kept for its position, unless memory ran out.
+/// Returns the innermost cause of an error. It stops at a `BadArgument`, which names the argument's position, unless
+/// the cause of that is a lack of memory.
 fn root_cause(error: &Error) -> &Error {
     match error {
         Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => root_cause(cause),
@@ -192,8 +200,8 @@ fn root_cause(error: &Error) -> &Error {
     }
 }
 
-/// Returns the text of an error raised in Rust, and whether the text begins with its own error code. From wire level 22
-/// (a metered run), mlua's own texts are replaced.
+/// Returns the text of an error raised in Rust, and whether the text begins with its own error code. In a metered run
+/// (from wire level 22), mlua's own texts are replaced by ones that do not depend on its version.
 fn rust_error_text(error: &Error, budget: &Budget) -> (Vec<u8>, bool) {
     match (root_cause(error), root_cause(error).downcast_ref::<CodedError>()) {
         (_, Some(CodedError(text))) => (text.clone(), true),
@@ -223,7 +231,8 @@ fn stable_error_text(error: &Error) -> String {
                 ),
             }
         }
-        // The source was checked before, so only the inserted guards can have caused this.
+        // The script's own source has compiled before. So the cause must be the calls that were inserted into it, which
+        // deepen its nesting.
         Error::SyntaxError { .. } => {
             "the script is nested too deeply to be metered; simplify its expressions".to_owned()
         }
@@ -316,7 +325,8 @@ impl Runtime {
             "charge",
             lua.create_function(move |_, work: f64| shared_budget.charge(work as u64))?,
         )?;
-        // `int` refuses large numbers, because C truncates them in ways that depend on the processor.
+        // The sandbox passes numbers through `int` where Lua's C code would convert them to integers. It refuses large
+        // ones, because the result of that conversion depends on the processor.
         let int = |lua: &Lua, number: f64| {
             if number.abs() < f64::from(1 << 30) {
                 Ok(number)
@@ -369,8 +379,8 @@ impl Runtime {
         native.set("locate", lua.create_function(locate)?)
     }
 
-    /// Returns the compiled script, from the cache if possible. Compiling is charged in both cases, so that the cache
-    /// does not affect the result.
+    /// Returns the compiled script, from the cache if possible. The work of compiling is charged even for a cached
+    /// script, because replicas have different caches and must count the same work.
     fn load_function(&mut self, invocation: &Invocation<'_>) -> mlua::Result<Function> {
         let charge = |cost: Cost| {
             self.budget.meter(|meter| {
@@ -413,7 +423,7 @@ impl Runtime {
         budget::build_within_limit(lua, bytes, || lua.create_sequence_from(strings))
     }
 
-    /// Runs a script in this interpreter. `spent` is the work that an earlier pass has already used.
+    /// Runs a script in this interpreter. `earlier_work` is the work that an earlier pass has already used.
     fn run(
         &mut self,
         cx: &mut Execution<'_>,
@@ -470,7 +480,8 @@ impl Runtime {
         is_trial: bool,
         longest_argument: usize,
     ) -> mlua::Result<Result<Answer, Value>> {
-        // A trial compiles under a limit that leaves `TRIAL_BYTES_MAX` for its run.
+        // A trial may allocate `TRIAL_BYTES_MAX` while it runs, and the heap must stay within `REUSED_BYTES_MAX`. So
+        // compiling may use only the difference.
         self.lua.set_memory_limit(if is_trial {
             REUSED_BYTES_MAX - TRIAL_BYTES_MAX
         } else {
@@ -543,6 +554,8 @@ impl Runtime {
             self.lua.gc_stop();
             self.live_bytes = self.lua.used_memory();
         }
+        // What survives a garbage collection includes the cache of compiled scripts. Start over once that leaves too
+        // little room for trials.
         (self.live_bytes < REUSED_BYTES_MAX / 2).then_some(self)
     }
 }

@@ -18,7 +18,7 @@ impl<'a> SharedCode<'a> {
     /// Re-encodes the entry's next task without its script code. Returns `None` unless an earlier task carries the same
     /// code.
     pub(crate) fn omit(&mut self, encoded: &'a [u8]) -> Option<Vec<u8>> {
-        // A task without the tag is a plain operation, and never a script.
+        // A plain operation is encoded without the task's leading tag byte. It is never a script, so skip decoding it.
         if !Task::is_tagged(encoded) {
             return None;
         }
@@ -26,6 +26,7 @@ impl<'a> SharedCode<'a> {
         let Step::Script(invocation) = &mut task.step else { return None };
         let code = std::mem::replace(&mut invocation.code, Argument(&[]));
         let is_repeated = self.0.insert(invocation.sha, code) == Some(code);
+        // `is_full` says whether the node that accepted the script was out of memory. Keep it as it was encoded.
         is_repeated.then(|| task.encode(task.context.is_full))
     }
 

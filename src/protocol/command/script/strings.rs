@@ -261,6 +261,7 @@ impl Search<'_> {
     /// Gets a replacement from a table or function in a protected call, and propagates an error as text. A direct call
     /// through mlua would add a traceback and a table's address to the error, which differ between replicas.
     fn call_protected(&self, replacement: &Value, captures: MultiValue) -> mlua::Result<Value> {
+        // Besides the call, charge for looking up the first capture, which is the key if `replacement` is a table.
         self.budget.meter(|meter| {
             CALLBACK_WORK + captures.front().map_or(0, |key| meter.lookup_work(key))
         })?;
@@ -291,7 +292,7 @@ impl Search<'_> {
     ) -> mlua::Result<()> {
         let mut values = self.captures_or_whole(found)?;
         let value: Value = match replacement {
-            // Runs are metered from wire level 22. Level 21 must keep the direct calls below.
+            // From wire level 22, scripts run with the meter (see `meter`). Level 21 must keep the direct calls below.
             _ if self.budget.is_metered() => self.call_protected(replacement, values)?,
             Value::Function(function) => function.call(values)?,
             Value::Table(table) => table.get(values.pop_front())?,

@@ -53,7 +53,8 @@ impl Replica {
             Origin(1),
             is_out_of_memory,
         );
-        // A script changes large keys in place. It must have undone that, and must let other readers in again.
+        // A script changes large keys in place, and locks other readers out meanwhile. It must have undone both.
+        // `undivided` returns `None` while a write of several cells is in progress.
         let is_readable = self.store.reader().undivided(|_| ()).is_some();
         assert!(is_readable && self.store.fingerprint() == before);
         let lamport = Lamport(self.cells_written + performed.cells.len() as u64);
@@ -78,6 +79,7 @@ impl Replica {
     #[track_caller]
     fn assert_fails(&mut self, script: &str, expected: &str) {
         let answer = self.eval(script);
+        // `Misread` is the answer that carries an error text.
         let text = if let Answer::Misread(text) = &answer {
             String::from_utf8_lossy(text)
         } else {

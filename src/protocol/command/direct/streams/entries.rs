@@ -1,6 +1,7 @@
 //! The commands on a stream's entries: `XADD`, `XTRIM`, `XLEN`, `XRANGE`, `XREVRANGE`, `XDEL` and `XSETID`.
 //!
-//! Before it writes, a command calls `set_events` with the keyspace events for the cells that it sets and deletes.
+//! Before it writes, a command calls `set_events` with the names of two keyspace events: one for the cells that it
+//! sets, and one for those that it deletes. An empty name selects the default event.
 
 use super::id::Id;
 use super::layout::{Direction, Stream};

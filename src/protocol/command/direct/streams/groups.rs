@@ -1,6 +1,7 @@
 //! The subcommands of `XGROUP`, and the read progress of a consumer group.
 //!
-//! Before it writes, a subcommand calls `set_events` with the keyspace events for the cells that it sets and deletes.
+//! Before it writes, a subcommand names its keyspace events with `set_events`: first the event for the cells that it
+//! sets, then the event for those that it deletes.
 
 use super::id::Id;
 use super::layout::{Group, Meta, Stream, check_name_lengths};

@@ -83,8 +83,8 @@ fn field_within_group(tag: u8, group: &[u8], rest: &[u8]) -> Vec<u8> {
         .concat()
 }
 
-/// The name is preceded by a zero byte, so that `Stream::consumers` can read all of a group's consumers as the range of
-/// fields from that byte to the byte 1.
+/// Builds a consumer's field. Its name is preceded by a zero byte, so that `Stream::consumers` can read all of a
+/// group's consumers as one range: from the field that ends in that byte 0 to the one that ends in 1.
 fn consumer_field(group: &[u8], consumer: &[u8]) -> Vec<u8> {
     field_within_group(b'c', group, &[&[0], consumer].concat())
 }
@@ -112,7 +112,8 @@ pub(super) fn check_name_lengths(group: &[u8], consumer: &[u8]) -> Result<(), Re
 }
 
 impl<'k> Stream<'k> {
-    /// Returns `None` if the key does not exist, and fails if it is not a stream (`Kind::Other`).
+    /// Returns `None` if the key does not exist, and fails if it is not a stream. The store's kind for streams is
+    /// `Kind::Other`.
     pub(super) fn open(cx: &Execution<'_>, key: &'k [u8]) -> Result<Option<Self>, Refused> {
         cx.read_as(key, Kind::Other, |view| {
             view.kind().map(|_| Self {

@@ -240,7 +240,9 @@ pub(in crate::protocol::command) fn xread(
         () => Answer::Array(found.into_iter().map(|pair| Answer::Array(pair.into())).collect()),
     };
     let Some(timeout) = options.block else { return Ok(answer) };
-    // Later attempts must use the IDs of this one. Otherwise `$` would move on, and skip the entries added meanwhile.
+    // `$` stands for the stream's last ID at the time of the first attempt. If a later attempt resolved it again, it
+    // would skip the entries that were added meanwhile. So pass on each ID with the index of the argument that it
+    // replaces.
     let resolved = positions.into_iter().filter_map(|(key_index, position)| match position {
         Position::After(id) => Some((key_index + key_count, id.to_string())),
         _ => None,

@@ -1,9 +1,10 @@
 //! Tests of script metering, which applies from wire level 22: work inside single Lua instructions is charged, metering
 //! changes no result, and error texts are stable.
 //!
-//! The meter first runs a script with an estimate of that work, and repeats it in an *exact pass* if the estimate is
-//! too high. Both passes insert calls, *guards*, into the source. `LEVEL_FIRST` (21) has no meter, so it serves as the
-//! reference. An error that contains "steps" means that the script exceeded its work limit.
+//! A script first runs in an *estimated pass*, in which the meter only keeps an upper bound of that work. If the bound
+//! grows too large, the script restarts in an *exact pass*, which measures the work. For both passes, calls to the
+//! meter (*guards*) are inserted into the source. `LEVEL_FIRST` (21) has no meter, so it serves as the reference. An
+//! error that contains "steps" means that the script exceeded its work limit.
 
 use super::*;
 use crate::protocol::model::level::LEVEL_22;
@@ -144,7 +145,8 @@ fn a_lazy_list_behaves_like_a_table() {
     }
 }
 
-/// A failure here means that voters of two builds would disagree. Keep the old text.
+/// A script can store an error's text, so if this test fails, voters of two builds could write different data. Keep the
+/// old text.
 #[test]
 fn the_error_texts_that_scripts_see_are_fixed() {
     // Each case has three lines: the call, its error at level 21 (as in release 0.2.0), and its error from level 22.

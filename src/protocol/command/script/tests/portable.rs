@@ -2,11 +2,12 @@
 
 use super::*;
 
-/// The script behind `fingerprint`. Each of its cases is a line that ends in ` --> ` and the expected text.
+/// The script whose results `fingerprint` hashes. Each of its cases is a line that ends in ` --> ` and the expected
+/// text.
 const KNOWN: &str = include_str!("../known.lua");
 
-/// Runs a script in both passes of the work meter, which rewrite its source differently: the usual estimated pass, and
-/// the exact pass. Returns the answer, which must be the same in both.
+/// Runs a script under both ways of measuring its work, which rewrite its source differently: the usual pass, which
+/// estimates the work, and the exact pass. Returns the answer, which must be the same in both.
 fn in_both_passes(script: &str) -> Answer {
     let mut replica = Replica::new(Mode::Strong);
     let answer = replica.eval(script);
