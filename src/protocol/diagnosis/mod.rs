@@ -115,7 +115,8 @@ impl Diagnoser {
             .extend(replica::diagnose(replica, &self.members).map(|finding| (shard, finding)));
     }
 
-    /// Returns the diagnosis. `disk_restriction` says what the disk limits the node to, and why, as in "reads: the disk failed".
+    /// Returns the diagnosis. If the disk limits the node, `disk_restriction` continues the sentence "Serving only", as
+    /// in "reads: the disk failed".
     pub(crate) fn conclude(mut self, disk_restriction: Option<&str>) -> Diagnosis {
         let mode = self.mode.map_or("switching the mode".to_owned(), |mode| format!("{mode} mode"));
         let (service, situation, step) = match (self.worst_finding(), disk_restriction) {
@@ -136,7 +137,8 @@ impl Diagnoser {
             (None, None) => self.members.summary(&mode),
         };
         let is_summary = self.findings.is_empty() && disk_restriction.is_none();
-        // The wait for a round comes and goes with every write, so the stable text leaves it out.
+        // Without eager pushes, the summary mentions that peers wait for the next round. That comes and goes with every
+        // write, so the stable text leaves it out.
         self.members.awaits_round = false;
         let stable_situation = match disk_restriction {
             _ if is_summary => {

@@ -1,4 +1,7 @@
 //! Diagnoses why one replica does not serve. The first reason that applies is reported.
+//!
+//! A `Finding` is the description of a problem, what clients get meanwhile (`Service`), and possibly a `Step`: advice
+//! to the operator, such as which nodes to start. `Step::start` returns `None` if there is no node to start.
 
 use super::{Finding, Members, Service, Step, is_or_are};
 use crate::protocol::command::operation::Mode;
@@ -14,6 +17,7 @@ pub(super) fn diagnose(shard: &Shard, members: &Members) -> Option<Finding> {
     if let Some(finding) = check_stopped(shard) {
         return Some(finding);
     }
+    // Find out whether an ordinary request would have to wait, and why.
     let wait = match shard.replica_state().admit(Need::Value) {
         ServiceState::Wait(wait) => Some(wait),
         _ => None,
@@ -37,31 +41,33 @@ pub(super) fn check_stopped(shard: &Shard) -> Option<Finding> {
     shard.halted().map(|why| Finding::blocked(why, None)).or_else(superseded)
 }
 
-/// Returns a finding if the voters that are reachable and still have their votes are no majority.
+/// Returns a finding if too few voters are reachable and able to vote to form a majority.
 pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> {
     if shard.has_working_majority() || shard.ledger().voter_set.is_empty() || shard.is_recovering()
     {
         return None;
     }
+    // During a change of the voters there are several sets, and a decision needs a majority of each.
     let unreachable_majority = shard.voter_sets().find_map(|voters| {
         let (all, absent) = (voters.len(), members.absent_among(voters));
         (all - absent.len() < majority_of(all))
             .then(|| Finding::too_few_reachable("voter", all, majority_of(all), absent))
     });
     unreachable_majority.or_else(|| {
-        // Enough voters are linked, but they are no working majority. Either one has lost its vote, which is reported
-        // here, or one has not completed its handshake with this replica yet.
+        // Enough voters are linked, but too few of them can vote. One cause is that a voter has lost its consensus
+        // records, and with them its vote, which is reported here. The other is that a voter has not completed its
+        // handshake with this replica yet, which needs no operator.
         let voters = || shard.ledger().voter_set.values().copied();
         let (absent, has_lost_votes) = (members.absent_among(voters()), shard.knows_lost_votes());
         let description = "too few of the reachable voters still have their votes";
         let step = Step::start(absent.len(), absent).unwrap_or(RECOVER);
-        // A sole voter starts a new log by itself, and `explain_wait` reports what that waits for.
+        // A sole voter that has lost its vote starts a new log by itself. `explain_wait` reports what it waits for.
         (has_lost_votes && voters().count() > 1).then(|| Finding::blocked(description, Some(step)))
     })
 }
 
-/// Explains why the replica holds requests. The finding is `Blocked` if an operator has to start, add or restart nodes,
-/// and otherwise `Waiting`.
+/// Explains why the replica delays requests. The finding is `Blocked` if an operator has to start, add or restart
+/// nodes, and otherwise `Waiting`.
 fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
     let status = shard.strong_status();
     let absent = members.absent_among(status.waiting_for);
@@ -75,8 +81,8 @@ fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
             .or_else(|| blocked_by_absent("strong mode", absent))
             .or_else(|| {
                 let missing = status.missing_to_start;
-                // A peer in the middle of its handshake still counts as missing, so ask for more nodes only when no
-                // peer is syncing.
+                // `missing` also counts linked peers whose handshake is incomplete. Advise adding nodes only when no
+                // peer is in that state or otherwise out of sync.
                 (missing > 0 && members.syncing.is_empty())
                     .then(|| Finding::too_few_nodes("strong mode", members.up.len(), missing))
             }),
@@ -87,7 +93,7 @@ fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
         Wait::MoreVoters => {
             blocked_by_absent("a write needs more copies, and", members.absent.clone())
         }
-        // Any one member may have the writes that this node lacks.
+        // This node lacks writes and reaches no peer. Any member may have them, so advise starting one.
         Wait::StrongWrites | Wait::Repair | Wait::LateWrites if members.up.len() == 1 => {
             let step = Step::start(1, members.absent.clone());
             Some(Finding::blocked(format!("this node reaches no peer, and waits for {wait}"), step))
@@ -97,10 +103,12 @@ fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
     specific.unwrap_or_else(|| Finding::waiting(format!("this node waits for {wait}")))
 }
 
-/// Returns a finding if a switch by `--consistency` is blocked. `service` is what clients get meanwhile.
+/// Returns a finding if a changed `--consistency` flag requests a mode switch that cannot proceed. `service` is what
+/// clients get meanwhile.
 fn check_flag_switch(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
     let (to, blocker): (Mode, _) = shard.flag_blocker()?;
     let finding = match blocker {
+        // This node has not reached enough members to know the cluster's present mode.
         SwitchBlocker::Contact => {
             let (all, up) = (members.up.len() + members.absent.len(), members.up.len());
             let too_few =
@@ -110,6 +118,7 @@ fn check_flag_switch(shard: &Shard, members: &Members, service: Service) -> Opti
                 ..too_few
             })?
         }
+        // More members must be restarted with the changed flag.
         SwitchBlocker::Restarts { requesting, missing, others } => {
             Finding::too_few_restarts(to, requesting, missing, others)
         }

@@ -59,8 +59,8 @@ fn check_shard(overview: &Overview, members: &Members, placement: &Placement) ->
             Finding::too_few_reachable("replica", all, all, absent)
         });
     }
-    // A shard has an odd number of voters, so of 4 replicas only 3 vote. The table does not say which, so any reachable
-    // replica is counted as a voter.
+    // A shard has an odd number of voters, so of 4 replicas only 3 vote. The table does not say which ones, so assume
+    // the best case, in which the reachable replicas are the voters.
     let voters = all.saturating_sub(1) | 1;
     let needed = if placement.epoch.is_strong() { majority_of(voters) } else { 1 };
     (all - absent.len() < needed)
@@ -79,8 +79,9 @@ fn check_switch(overview: &Overview, members: &Members) -> Option<Finding> {
         let step = Step::start(absent.len(), absent)?;
         return Some(Finding { service: Service::Degraded, description, step: Some(step) });
     }
-    // No switch is running. If this node's `--consistency` flag asks for one, enough other nodes need the same flag.
-    // `table.flag` is the flag that the cluster followed last.
+    // No switch is running. This node's `--consistency` flag asks for one if it differs both from the mode and from
+    // `table.flag`, the flag that the cluster applied last. That switch begins only once enough nodes have been
+    // restarted with the same flag.
     let is_change = |to: &Mode| *to != table.mode && table.flag != Some(*to);
     let to = table.nodes.get(&overview.me)?.flag.filter(is_change)?;
     let has_flag = |node: &_| table.nodes[node].flag == Some(to);
