@@ -1,14 +1,17 @@
 //! Sends and receives deltas: the cells that a peer lacks, in chunks. The transfer of one delta is an *exchange*.
 //!
 //! # Avoiding undetectable gaps
-//! A node no longer holds a write once all its cells were overwritten, perhaps by another origin. Suppose the node made
-//! a peer mark such a dot as held, and died before it sent the overwriting cell. The peer would lack data, and no
-//! version vector would reveal that. Three rules prevent it:
+//! A node *marks* a dot by adding it to its version vector. Peers then never send it that cell again.
 //!
-//! 1. A chunk marks only the dots that it carries, and every cell has its own dot.
-//! 2. The sender captures its vector when the exchange begins. The receiver merges that vector only after every chunk
-//!    has arrived. If it has refused cells because it accepts them only from the log, it also waits for those.
-//! 3. For every cell that was live at the capture, the exchange carries that cell or its replacement.
+//! A vector also lists dots whose cells have been overwritten, perhaps by another origin. Suppose that node A has seen
+//! dot 5, but stores only the cell that replaced it. A makes node B mark dot 5, and dies before it has sent that
+//! replacement. B now has neither cell, and no version vector reveals that. Three rules prevent it:
+//!
+//! 1. A chunk marks only the dots of the cells that it carries, and every cell has its own dot.
+//! 2. The sender captures its vector when the exchange begins. The receiver merges that vector, and so marks the
+//!    overwritten dots, only after every chunk has arrived. A receiver may refuse cells that it accepts only from the
+//!    log. It then also waits until the log has delivered those.
+//! 3. For every cell that was stored at the capture, the exchange carries that cell or its replacement.
 //!    `Outgoing::on_displaced` is called for every cell that is overwritten during the exchange, and queues the
 //!    replacements to be sent last.
 //!
@@ -18,25 +21,27 @@
 //! The invariant is that for every marked dot, a node has that cell or a greater version, and that it has marked the
 //! dot of every cell that it has. So nodes with equal vectors have equal cells.
 //!
-//! Dots are per cell, not per write. If a write covered two keys and its first cell was overwritten, a node forwards
-//! only the second. With one dot for both, the receiver would mark the first cell too, and would lack its replacement
-//! until the exchange completes, which may never happen.
+//! This is also why dots are per cell, not per write. Suppose that one write sets the keys x and y, and that x is then
+//! overwritten at A. A sends B only y. If both cells had one dot, B would mark x too. It would lack the replacement of
+//! x until the exchange completes, which may never happen.
 //!
-//! An interrupted exchange merges no vector, but the writes that it delivered stay. A vector is merged only if all
-//! chunks belong to one exchange, and that exchange answers a digest that this node has sent since it started. An
-//! answer to an earlier incarnation omits the cells that the earlier incarnation held.
+//! An interrupted exchange merges no vector, but the writes that it delivered stay. The receiver merges a vector only
+//! if all chunks belong to one exchange, and that exchange answers a digest that the receiver has sent since its start.
+//! An answer to a digest from before a restart omits the cells that the node had then, and may have lost since.
 //!
-//! Flow control is by credit, with up to [`CREDIT_CHUNKS`] chunks in flight. So an exchange takes little memory at
-//! either end and in the network, and a slow receiver slows only its own exchange.
+//! Flow control is by credit: the receiver's acknowledgement of a chunk lets the sender send another, with up to
+//! [`CREDIT_CHUNKS`] in flight. So an exchange takes little memory at either end and in the network, and a slow
+//! receiver slows only its own exchange.
 //!
 //! # One sender at a time
 //! If a node is far behind, every peer would send it the same large delta. So while a multi-chunk delta is arriving,
-//! the node requests no others, and *declines* any other multi-chunk delta at its first chunk. A sender waits for
-//! credit after its first chunk, so little is wasted. When the delta is complete, the node requests the small remainder
-//! from the postponed peers. If the sender is silent for [`STALL`], the node requests deltas from other peers too.
+//! the node requests no others, and declines any other multi-chunk delta at its first chunk. A sender waits for credit
+//! after its first chunk, so little is wasted. The node remembers these peers as *postponed*. When the delta is
+//! complete, it asks them for the little that it still lacks. If the sender is silent for [`STALL`], the node requests
+//! deltas from other peers too.
 //!
 //! Several senders would not be faster. A full sync is limited by its receiver, for which out-of-order cells are more
-//! work, and each sender would scan all keys to find its share.
+//! work, and each sender would scan all keys to find the part that it has to send.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -82,7 +87,7 @@ pub const STALL: Duration = Duration::from_millis(500);
 /// link, so on a slow link it only delays the first: a chunk takes 2 s at 1 Mbit/s.
 const RESTART_AFTER: Duration = Duration::from_secs(3);
 
-/// How many sent digests are remembered. This covers the exchange timeout at up to 100 rounds per second.
+/// How many sent digests are remembered. At up to 100 rounds per second, each is remembered for at least `PATIENCE`.
 const SENT_DIGESTS_MAX: usize = 1_024;
 
 /// The sending end of an exchange.
@@ -94,18 +99,20 @@ pub(crate) struct Outgoing {
     id: ExchangeId,
     /// The hash of the receiver's digest that this delta answers.
     digest_hash: DigestHash,
-    /// This node's state when the exchange began. The last chunk takes it.
+    /// This node's vector and Lamport counter when the exchange began. They are sent with the last chunk.
     captured: Option<Captured>,
     /// The dots that the receiver lacks and that are not sent yet, as inclusive (origin, first, last) ranges.
     ranges: VecDeque<(Origin, u64, u64)>,
-    /// Cells that overwrote unsent cells. They are sent after `ranges`.
+    /// The dots of the cells that have overwritten unsent cells. They are sent after `ranges`.
     replacing: BTreeSet<Dot>,
-    /// The last write whose surviving cells were all added to `replacing`, so that they go into one chunk.
+    /// The stamp of the write for which `next_dot` has last added all stored cells to `replacements`, so that they go
+    /// into one chunk.
     queued_whole_write: Option<Stamp>,
     next_number: u32,
     /// How many more chunks may be sent before the receiver acknowledges one.
     credit: u32,
     is_overrun: bool,
+    /// The delta's estimated size in cells and bytes, which the first of several chunks announces.
     estimated_load: Option<Load>,
     /// Whether the receiver is resyncing.
     is_full_copy: bool,
@@ -121,6 +128,7 @@ pub(crate) struct Incoming {
     pub(crate) writes: usize,
     /// The received dots that this replica accepts only from the log.
     pub(super) refused: VersionVector,
+    /// The cells and bytes that have arrived so far.
     received: Load,
     /// The sender's estimate of the total size. Only a multi-chunk delta has one.
     expected: Option<Load>,
@@ -146,11 +154,11 @@ pub(crate) struct Exchanges {
     postponed: BTreeSet<NodeId>,
     /// Whether all peers are postponed, because the log or a large transfer is already bringing the missing writes.
     pub(super) is_paused: bool,
-    /// Each peer's last complete delta, while some of its dots have yet to come through the log.
+    /// For each peer, the vector of its last complete delta, if that cannot be merged yet (rule 2 of the module docs).
     pub(super) deferred: BTreeMap<NodeId, Deferred>,
 }
 
-/// The vector of a complete delta. It is merged once this node holds the `awaited` dots.
+/// The sender's vector from a complete delta. It is merged once the `awaited` dots have arrived through the log.
 #[derive(Debug)]
 pub(super) struct Deferred {
     pub(super) awaited: VersionVector,
@@ -218,6 +226,7 @@ impl Exchanges {
                 ChunkAction::Ignore
             };
         }
+        // `against` is the hash of the digest that the delta answers.
         let sent_digest = (peer, round, chunk.against);
         let Some(sent_digest) = self.sent_digests.iter().position(|entry| *entry == sent_digest)
         else {
@@ -373,6 +382,7 @@ impl Outgoing {
                 ranges.into_iter().map(move |(first, last)| (origin, first, last))
             })
             .collect();
+        // The captured state includes the horizon only if the peer has requested a full copy.
         let is_full_copy = ours.horizon.is_some();
         (!ranges.is_empty() || is_full_copy).then(|| Self {
             round,
@@ -392,7 +402,8 @@ impl Outgoing {
         })
     }
 
-    /// Adds `dots` to the delta, although the captured vector does not list them.
+    /// Adds `dots` to the delta, although the captured vector does not list them. A peer that needs all data also needs
+    /// the cells of the origins that a fold has dropped from that vector.
     pub(crate) fn include(&mut self, dots: &VersionVector) {
         for (origin, held) in dots.iter() {
             self.ranges.extend(held.ranges().iter().map(|(first, last)| (origin, *first, *last)));
@@ -453,9 +464,9 @@ impl Outgoing {
         let mut expiry_dots = BTreeSet::new();
         let mut bytes = 0;
         while let Some(dot) = self.next_dot(store) {
-            // The counts that a fold has merged share a stamp but are not one write, so a chunk may end between them.
-            // They are recognized by an origin that is no longer in the vector of a replica that has folded (`floor`
-            // above 0).
+            // The sums into which a fold has merged counts all have one stamp. They are not one write, so a chunk may
+            // end between them. Such a cell is recognized by its origin: the replica has folded (`floor` is above 0),
+            // and its vector no longer lists that origin.
             let is_folded = || {
                 self.captured.as_ref().is_some_and(|captured| {
                     captured.vector.origin(dot.origin).is_none()

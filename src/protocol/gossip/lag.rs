@@ -1,14 +1,15 @@
-//! Tracks how far this node is behind its peers. A peer's *target* is the set of dots that the peer held at its
-//! handshake and this node lacked.
+//! Decides whether this node is *far behind* its peers, and so lacks too much data to serve reads.
 //!
-//! The target is fixed at the handshake, so a node reaches it however fast clients keep writing.
+//! Say that node A restarts and links with node B, which has kept writing. B's handshake shows which of B's dots A
+//! lacks. These dots are A's *target* for B. B's later writes are not added to it, so A reaches the target however fast
+//! clients keep writing.
 //!
-//! A node *returns* when it gets a link after it had none, as after a start. It then begins a *catch-up* with each peer
-//! that is ahead. A catch-up makes the node *far behind* if its target is large, or once a multi-chunk delta arrives.
-//! That lasts until the catch-up ends.
+//! A is now *returning*: it has gained a link after it had none. For a few seconds, each handshake of a peer that is
+//! ahead begins a *catch-up*, which runs until A reaches the target, loses the link or stalls. A becomes far behind if
+//! the target is large, or once a delta of several chunks is arriving. It stays so until the catch-up ends.
 //!
-//! Lag in steady operation never counts. If two nodes both lack writes, only the one that lacks more is behind, so that
-//! the other keeps serving when a partition heals.
+//! A node that falls behind in steady operation begins no catch-up. If A and B each lack writes of the other, only the
+//! one that lacks more begins a catch-up, so that the other keeps serving when a partition heals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,14 +24,15 @@ use crate::protocol::state::Replicated;
 /// fetch, unless its cells are large.
 const FAR_BEHIND_DOTS: u64 = 1_000;
 
-/// For `far_ahead`, a small replica has a lower threshold than `FAR_BEHIND_DOTS`: it is far from a target while it
-/// lacks more than one dot for every this many that it holds.
+/// For a small replica, `FAR_BEHIND_DOTS` is too lax a test of whether its copy is nearly complete. So `far_ahead` also
+/// reports a peer while this node lacks more than one dot of the target for every this many dots that it has.
 const HELD_PER_MISSING: u64 = 10;
 
 /// How long after its first link a node counts as returning: long enough to meet the other members.
 const RETURN_WINDOW: Duration = Duration::from_secs(5);
 
-/// How long a catch-up lasts while no multi-chunk delta is arriving. After that, the node serves the data that it has.
+/// A catch-up has stalled if no multi-chunk delta has been arriving for this long. It then ends, and the node serves
+/// the data that it has.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The target of each linked peer, and the catch-ups in progress.
@@ -39,10 +41,10 @@ pub(crate) struct Lag {
     targets: BTreeMap<NodeId, VersionVector>,
     /// Until when a handshake may start a catch-up.
     returning_until: Option<Time>,
-    /// The peers that were ahead when this node returned.
+    /// The running catch-ups, by peer.
     catch_ups: BTreeMap<NodeId, CatchUp>,
-    /// The targets of catch-ups that are not reached yet. Unlike `catch_ups`, they outlast a stall and a lost link, so
-    /// that the node still knows that its copy is incomplete.
+    /// The target of each catch-up, until this node reaches it. A stall or a lost link ends the catch-up but leaves
+    /// this entry, so that the node still knows that its copy is incomplete.
     unreached_targets: BTreeMap<NodeId, VersionVector>,
 }
 
@@ -54,8 +56,8 @@ struct CatchUp {
 }
 
 impl Lag {
-    /// Sets the target from a peer's first handshake on this link. If this node is returning and lacks more than the
-    /// peer does, begins a catch-up.
+    /// Handles the version vector in a peer's handshake. Unless the peer already has a target, sets it, and begins a
+    /// catch-up if this node is returning and lacks more dots than the peer does.
     pub(crate) fn observe(&mut self, peer: NodeId, theirs: &VersionVector, ours: &VersionVector) {
         self.targets.entry(peer).or_insert_with(|| {
             let target = theirs.without(ours);
@@ -74,8 +76,8 @@ impl Lag {
         self.returning_until = Some(now + RETURN_WINDOW);
     }
 
-    /// Ends catch-ups that are complete or have stalled. `is_receiving` returns whether a multi-chunk delta is
-    /// arriving.
+    /// Ends the catch-ups that are complete or have stalled. `is_receiving` returns whether a multi-chunk delta is
+    /// arriving from any peer. If so, every catch-up makes this node far behind.
     pub(crate) fn advance(
         &mut self,
         now: Time,
@@ -98,8 +100,8 @@ impl Lag {
         self.catch_ups.values().any(|catch_up| catch_up.is_far_behind)
     }
 
-    /// Returns the peers, linked or not, that were ahead when this node returned and whose targets are still far from
-    /// reached.
+    /// Returns the peers, linked or not, with which this node has begun a catch-up and of whose target it still lacks
+    /// many dots.
     fn far_ahead(&self, ours: &VersionVector) -> impl Iterator<Item = NodeId> {
         let threshold = FAR_BEHIND_DOTS.min(ours.dots() / HELD_PER_MISSING + 1);
         let ahead = self
@@ -109,7 +111,7 @@ impl Lag {
         ahead.map(|(peer, _)| *peer)
     }
 
-    /// Drops the target of a peer that can no longer supply it.
+    /// Drops a peer's target and ends its catch-up, because the peer can no longer supply those dots.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.targets.remove(&peer);
         self.catch_ups.remove(&peer);
@@ -127,7 +129,7 @@ impl Gossip {
         !self.lag.targets.is_empty()
     }
 
-    /// Counts the dots still missing from the peer that was furthest ahead.
+    /// Returns the largest number of dots that this node still lacks of any one peer's target.
     pub(crate) fn missing_dots(&self, state: &Replicated) -> u64 {
         let missing = self.lag.targets.values().map(|target| target.without(state.vector()).dots());
         missing.max().unwrap_or(0)

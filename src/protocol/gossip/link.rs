@@ -1,10 +1,13 @@
-//! The gossip state of each link: which directions a handshake has opened, and what this node last sent in a handshake.
+//! Decides, from the handshakes on a link, whether this node accepts writes from the peer and sends writes to it. Each
+//! of these two directions is open or closed by itself. A link can be up, as a connection, while both are closed.
 //!
-//! A peer's *clearance* is this node's decision on whether to gossip with it. A peer is *cleared* if its clearance is
-//! `Clearance::Active`. A *quarantined* peer has violated the protocol, and is ignored until its link goes down.
+//! Each end decides whether to gossip with the other, and reports that decision, a `Clearance`, in its handshake. A
+//! peer is *cleared* if the decision is `Clearance::Active`. This node accepts writes only from a peer that it has
+//! cleared, and sends writes only if the peer has cleared it too. A *quarantined* peer has violated the protocol, and
+//! is ignored until its link goes down.
 //!
-//! In a handshake, `filling` says that its sender is resyncing. The *floor* of a version vector identifies the latest
-//! fold that its node has applied.
+//! In a handshake, `filling` says that the sender wants a full copy, and sends no data until it has it. The `floor` of
+//! a version vector is a number that identifies the latest fold that its node has applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,35 +23,36 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Event, ProtocolViolation};
 use crate::protocol::wire::member::{Clearance, Handshake};
 
-/// The maximum number of peers with a closed direction from which a handshake is requested in one interval. It matches
-/// the default fan-out of a push.
+/// The maximum number of peers that are asked for a handshake in one round interval, because their link is not open
+/// both ways. It matches the default fan-out of a push.
 const HANDSHAKE_REQUESTS_MAX: usize = 16;
 
 /// How many times the backoff between handshake requests to one peer doubles. It reaches about a minute if rounds run
 /// every second.
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 
-/// How many times this node rewrites its roster entry for one peer after a *tie*: the peer does not know the entry, and
-/// its Lamport counter equals the entry's.
+/// How many times this node rewrites its roster entry for one peer after a tie of their Lamport counters.
 ///
-/// On a tie, the entry may have lost to another node's write with the same counter. The rewritten entry may lose too,
-/// if a member retires this node meanwhile, so one retry is not enough. The retries are limited because a peer with a
-/// full roster accepts none of them.
+/// If a peer does not know this node's entry, and the peer's counter is above the entry's, another member's write may
+/// have replaced the entry. This node then writes it again. If the two counters are equal, the entry may also have
+/// lost, to a write with the same counter. The rewritten entry may lose too, if a member retires this node meanwhile,
+/// so one retry is not enough. The retries are limited because a peer with a full roster accepts none of them.
 const COUNTER_TIES_MAX: u8 = 4;
 
 /// What a handshake has changed on a link.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct HandshakeEffect {
-    /// Whether the peer has yet to be sent its current clearance.
+    /// Whether this node must send a handshake, because its last one to the peer is out of date.
     pub(crate) must_send_clearance: bool,
-    /// Whether the link is open both ways, and either was not before or the peer has just stopped withholding its
-    /// writes.
+    /// Whether the link has just become open both ways. It is also set if the link is open both ways, and the peer has
+    /// just become willing to send its writes again.
     pub(crate) is_newly_open: bool,
 }
 
 impl Gossip {
-    /// Opens the link to a live peer after its handshake, in the directions that both clearances allow. `origin` is the
-    /// peer's, and `clearance` is this node's decision about it. Returns `None` if the peer is down.
+    /// Handles a peer's handshake: opens or closes each direction of its link. `origin` is the peer's, and `clearance`
+    /// is this node's decision about it. A handshake from a later incarnation of the peer resets the backoff of
+    /// handshake requests. Returns `None` if the peer is down.
     pub(crate) fn open(
         &mut self,
         state: &Replicated,
@@ -62,7 +66,8 @@ impl Gossip {
         let link = self.peers.live_mut(peer)?;
         (link.clearance, link.awaits_full_copy, link.start) =
             (clearance, handshake.filling, handshake.start);
-        // A peer aborts its deltas when it folds, so a changed floor also ends the incoming exchanges, below.
+        // A changed floor shows that the peer has applied a fold. It has then aborted the deltas that it was sending,
+        // so this node drops its side of them below.
         let their_vector = &handshake.digest.0;
         let has_folded = link.floor != their_vector.floor();
         (link.floor, link.is_stale) = (their_vector.floor(), false);
@@ -72,8 +77,8 @@ impl Gossip {
         let cleared = clearance == Clearance::Active;
         let knows_us = handshake.clearance_of(state.config().origin) == Some(Clearance::Active);
         link.accepts_writes = cleared && !handshake.filling;
-        // If part of the journal is lost, this node's vector may list writes that it no longer has, so it must send no
-        // data. It also sends none while it has late writes.
+        // A damaged replica lacks `Duty::Vouch`: part of its journal is lost, so its vector may list writes that it no
+        // longer has, and it must send no data. A replica with late writes sends none either.
         let may_send = state.may(Duty::Vouch) && state.store().late().is_none();
         link.sends_writes = cleared && !awaits_full_copy && may_send && knows_us;
         let (accepts_writes, sends_writes) = (link.accepts_writes, link.sends_writes);
@@ -83,6 +88,8 @@ impl Gossip {
         let must_send_clearance =
             link.sent_clearance != Some((origin, clearance, awaits_full_copy));
         let has_changed = (was_accepting, was_sending) != (accepts_writes, sends_writes);
+        // Remember the peer's vector as the incoming direction opens. Every later delta from the peer is built from a
+        // state at least this recent.
         if accepts_writes && !was_accepting && state.store().tombstones() > 0 {
             link.held.clone_from(their_vector);
         }
@@ -101,7 +108,8 @@ impl Gossip {
         })
     }
 
-    /// Sets a peer's catch-up target (see `lag`) from its handshake, if this node can catch up from that peer.
+    /// Records which dots the peer's handshake lists and this node lacks. `lag` uses that target to tell when this node
+    /// has caught up. A peer that is not cleared, or sends no writes, has no target.
     pub(crate) fn record_target(
         &mut self,
         state: &Replicated,
@@ -109,7 +117,8 @@ impl Gossip {
         handshake: &Handshake,
         clearance: Clearance,
     ) {
-        // The peer has folded since its last handshake, so the old target may name dots that no vector has any more.
+        // If the peer has applied a fold since its last handshake, the old target may have dots of origins that the
+        // fold has dropped. This node could never reach it.
         if self.peers.live(peer).is_some_and(|link| link.floor != handshake.digest.0.floor()) {
             self.lag.forget(peer);
         }
@@ -163,8 +172,8 @@ impl Gossip {
         Some(is_new)
     }
 
-    /// Starts with open links to all of the sorted `ids`. This replica and those peers must be empty and keep no
-    /// roster.
+    /// For the simulator: starts with open links to all of the sorted `ids`, without connecting each pair. This replica
+    /// and those peers must be empty and keep no roster.
     pub(crate) fn assume_links(
         &mut self,
         state: &mut Replicated,
@@ -207,6 +216,7 @@ impl Gossip {
     fn remove_peer(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
         self.abort_exchanges(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
+        // Cancel the fetch of a full copy, if it came from this peer.
         self.source.take_if(|source| *source == peer);
         self.lag.forget(peer);
         self.dot_queries.forget(peer);
@@ -232,9 +242,9 @@ impl Gossip {
         }
     }
 
-    /// Closes a link until both ends have the same fold. The peer keeps its clearance, so it need not rewrite its
-    /// roster entry. `is_stale` says whether the peer must adopt this node's fold. Returns whether that flag has
-    /// changed.
+    /// Like `close`, but the peer keeps its clearance, so it need not rewrite its roster entry. It is mainly used while
+    /// the two ends have applied different folds. `is_stale` says whether the peer must adopt this node's fold. Returns
+    /// whether that flag has changed.
     pub(crate) fn suspend(
         &mut self,
         state: &mut Replicated,
@@ -285,7 +295,7 @@ impl Gossip {
         Some(link.clearance)
     }
 
-    /// Whether a live peer was not asked for a handshake within the last interval.
+    /// Whether the peer is linked, and was not asked for a handshake within the last round interval.
     pub(crate) fn is_handshake_due(&self, state: &Replicated, now: Time, peer: NodeId) -> bool {
         let is_due = |requested_at| now.since(requested_at) >= state.config().interval;
         self.peers.live(peer).is_some_and(|link| link.handshake_requested_at.is_none_or(is_due))
@@ -311,7 +321,7 @@ impl Gossip {
     }
 
     /// Counts a tie between the Lamport counters of this node's roster entry and of a peer. Returns whether to write
-    /// the entry again.
+    /// the entry again; see `COUNTER_TIES_MAX`.
     pub(crate) fn count_tie(&mut self, peer: NodeId) -> bool {
         self.peers.live_mut(peer).is_some_and(|link| {
             link.counter_ties = link.counter_ties.saturating_add(1);

@@ -1,13 +1,14 @@
 //! Gossip: spreads writes by eager push, and makes up for lost pushes by anti-entropy rounds.
 //!
-//! [`Gossip`] owns the links and their deltas. Except in a repair, it leaves the merging of writes to the shard.
+//! [`Gossip`] owns the links and the deltas in transit on them. The shard merges the writes that arrive, except that a
+//! repair merges its cells itself.
 //!
-//! - `peers`, `link`: which peers are up, and which directions of each link are open.
+//! - `peers`, `link`: which peers are up, and in which directions the handshakes allow gossip with each.
 //! - `push`: eager pushes, their batching and relays.
 //! - `overlay`: other ways to spread writes, for experiments.
 //! - `schedule`: when a round starts, and with which peer.
 //! - `round`, `delta`: digests and the deltas that answer them. An *exchange* is the transfer of one delta.
-//! - `source`: moving a slow full sync, in which a replica fetches all data, to a faster peer.
+//! - `source`: switching to a faster peer when fetching all data (a *full sync*) from the first one is slow.
 //! - `repair`: a full comparison when vectors are equal but cells differ.
 //! - `queries`: queries about whether a peer holds a write.
 //! - `lag`: how far this node is behind its peers.
@@ -48,15 +49,16 @@ use repair::Repair;
 #[derive(Debug, Default)]
 pub(crate) struct Gossip {
     peers: Peers,
-    /// Peers whose data is rejected until they go down.
+    /// Peers that have violated the protocol. Their data is rejected until their link goes down.
     quarantined: BTreeSet<NodeId>,
     pushes: Pushes,
     /// When the next timed round is due; `None` while this node has no peers.
     next_round: Option<Time>,
     exchanges: Exchanges,
-    /// The peer whose full copy this node is fetching. Closing the link cancels the fetch.
+    /// The peer whose full copy this node is fetching for a join. Closing the link cancels the fetch.
     source: Option<NodeId>,
     pub(crate) dot_queries: queries::DotQueries,
+    /// Decides whether a slow full sync should switch to another peer.
     sync_monitor: Option<source::SyncMonitor>,
     repair: Repair,
     lag: Lag,
@@ -75,7 +77,8 @@ impl Gossip {
         self.quarantined.contains(&peer)
     }
 
-    /// Returns the next time at which a delta times out, a push is due, a round begins or a full sync is reviewed.
+    /// Returns the next time at which a delta times out, a push is due, a round begins or a full sync's speed is
+    /// checked. Slow links extend a delta's timeout by `exchange_slack`.
     pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
         let delta_deadline =
             self.exchanges.deadline().map(|deadline| deadline + self.exchange_slack(now));
@@ -90,17 +93,21 @@ impl Gossip {
         .min()
     }
 
-    /// Moves held-back pushes into `output`, so that later writes can be batched with them.
+    /// Moves the pushes that `hold_back_pushes` has delayed into `output` again, so that later writes can be added to
+    /// the same messages.
     pub(crate) fn restore_held_pushes(&mut self, output: &mut Output) {
         self.pushes.restore_held(output);
     }
 
-    /// Holds back the pushes in `output` if other pushes were sent very recently.
+    /// Takes the pushes out of `output` and delays them, if other pushes were sent very recently. Several writes then
+    /// travel in one message.
     pub(crate) fn hold_back_pushes(&mut self, now: Time, output: &mut Output) {
         self.pushes.hold_back(now, output);
     }
 
-    /// Relays the writes whose relay window has closed, and withdraws queued pushes whose values were overwritten.
+    /// Runs the timers of pushes. A node that relays writes for others collects them for a short time, and sends them
+    /// here once that time is over. Pushes that are still queued for sending are withdrawn if their values have been
+    /// overwritten.
     pub(crate) fn wake_pushes(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         self.pushes.wake(now, state.sender(), output);
         self.pushes.withdraw_overwritten(state, now);
@@ -111,7 +118,8 @@ impl Gossip {
         (self.exchanges.outgoing.len(), self.exchanges.incoming.len())
     }
 
-    /// Notifies the outgoing deltas of the cells that the write with `dots` has overwritten (*displaced*).
+    /// Tells the outgoing deltas which cells the write with `dots` has overwritten. The store lists those cells' dots
+    /// as `displaced`, and that list is cleared here.
     pub(crate) fn on_displaced(&mut self, state: &mut Replicated, dots: RangeInclusive<Dot>) {
         self.exchanges.on_displaced(state.store().displaced(), dots);
         state.store_mut().clear_displaced();
@@ -135,12 +143,13 @@ impl Gossip {
         self.source = source;
     }
 
-    /// Whether this node is waiting for a full copy, so that it accepts no other data from `peer` and sends it none.
+    /// Whether this node is resyncing, or is fetching the full copy of `peer`. It then accepts no other data from
+    /// `peer`, and sends it none.
     pub(crate) fn awaits_full_copy(&self, state: &Replicated, peer: NodeId) -> bool {
         state.integrity().is_resyncing() || self.source == Some(peer)
     }
 
-    /// Whether a delta of this round is coming in.
+    /// Whether this node is receiving a delta of this round.
     pub(crate) fn is_receiving(&self, round: RoundId) -> bool {
         self.exchanges.incoming.iter().any(|(_, delta)| delta.round == round)
     }
@@ -165,7 +174,8 @@ impl Gossip {
         self.exchanges = Exchanges::default();
     }
 
-    /// Ends the catch-ups that are complete or have stalled.
+    /// Stops counting this node as behind a peer once it has the dots from that peer's handshake, or has stopped making
+    /// progress towards them.
     pub(crate) fn advance_lag(&mut self, state: &Replicated, now: Time) {
         self.lag.advance(now, state.vector(), || self.exchanges.progress().is_some());
     }

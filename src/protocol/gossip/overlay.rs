@@ -2,13 +2,16 @@
 //! *overlay* is the choice among them. Experiments can also record *arrivals*: how each write first reached a replica.
 //!
 //! **Graph.** A node pushes to its neighbours, forwards writes that are new to it, and opens its timed rounds with its
-//! neighbours. A node that is down or lacks the shard is bridged: its neighbours take its place. Handshakes, the
-//! reports for tombstone collection and the log of strong mode still use every link.
+//! neighbours. If a neighbour is down or lacks the shard, that neighbour's own neighbours are used instead. So on the
+//! line A, B, C with B down, A gossips with C. Handshakes, the reports for tombstone collection and the log of strong
+//! mode still use every link.
 //!
-//! **Rumor.** This is the "feedback, coin" variant of Demers et al. 1987: a node sends a write to random peers, and
-//! loses interest with probability 1/K at each peer that already had it. Here the receiver continues on the sender's
-//! behalf, which saves the feedback message. A peer to which the write is new forwards two copies, its own and the
-//! sender's. A peer that already had it forwards the sender's copy with probability 1 − 1/K.
+//! **Rumor.** This is the "feedback, coin" variant of Demers et al. 1987. There a node keeps sending a write to random
+//! peers. Each time a peer replies that it already had the write, the node stops with probability 1/K.
+//!
+//! Here there is no reply. A node A sends the write once, and its receiver B makes A's next send for it. If the write
+//! is new to B, then B forwards two copies: one because it now spreads the rumor itself, and one for A. If B already
+//! had it, B forwards only the copy for A, with probability 1 − 1/K.
 //!
 //! **Classic.** All nodes open their rounds at the same instants. Each time, a node draws as many random partners as
 //! its fan-out.
@@ -101,8 +104,11 @@ impl Overlay {
         self.graph.is_none() && self.rumor.is_none()
     }
 
-    /// Returns the live neighbours of `me`, bridging over dead ones, as one group of recipients (a `Leg`). The list is
-    /// empty if there are none. Returns `None` if the default routing applies.
+    /// Returns the live neighbours of `me`. A neighbour that is down or gets no writes is replaced by its own
+    /// neighbours, recursively.
+    ///
+    /// The list has one `Leg` (a push message's set of recipients) with all of them, or is empty if there are none.
+    /// Returns `None` if there is no graph or `me` is not in it, so that the default routing applies.
     pub(super) fn push_targets(&self, me: NodeId, peers: &Peers) -> Option<Vec<Leg>> {
         let (graph, me) = (self.graph.as_ref()?, self.graph_index(me)?);
         let (mut visited, mut to_visit, mut live_neighbours) =
@@ -133,7 +139,7 @@ impl Gossip {
     }
 
     /// Opens this interval's rounds. `drawn` is the partner that the scheduler picked from all peers. With a graph or
-    /// classic rounds, random neighbours take its place, unless there are none.
+    /// classic rounds, this node picks random neighbours instead, and uses `drawn` only if it has none.
     pub(crate) fn open_timed_rounds(
         &mut self,
         state: &mut Replicated,
@@ -163,11 +169,12 @@ impl Gossip {
         }
     }
 
-    /// Saves the data that [`Self::after_merge`] needs after the merge. The caller sets `may_forward` if these writes
-    /// may travel on.
+    /// Copies from received writes what [`Self::after_merge`] will need, because the merge consumes them. The caller
+    /// sets `may_forward` if the overlay may forward these writes.
     ///
-    /// In a graph, the writes of a single-chunk delta are forwarded too. Otherwise a write that a round delivers before
-    /// its push would stop here: the push would count as a duplicate, and duplicates are not forwarded.
+    /// In a graph, the writes of a single-chunk delta are forwarded too. Suppose that a round brings a node a write
+    /// just before the push does. The push is then a duplicate, and duplicates are not forwarded. So unless the node
+    /// forwards the round's copy, no push reaches the nodes behind it.
     pub(crate) fn before_merge(
         &self,
         state: &Replicated,
@@ -214,18 +221,19 @@ impl Gossip {
             .copied()
             .filter(|it| *it != from)
             .collect();
-        // As in a relay, forward only writes that won here: a write that lost to a tombstone must not outlive that
-        // tombstone elsewhere.
+        // Forward only writes that are the current version here, as the relays of ordinary pushes do. A write that lost
+        // to a tombstone could reach another node after that node has collected the tombstone, and revive the key.
         for (write, merge) in to_forward.into_iter().zip(merged) {
             match (self.overlay.rumor, merge) {
                 (None, Merge::Applied) if !forward_to.is_empty() => {
                     self.push_to(state, &forward_to, &write, output)
                 }
-                // A new rumor continues as two copies, this node's and the sender's.
+                // The rumor is new here. Send one copy for this node, and one for the sender.
                 (Some(_), Merge::Applied) => {
                     (0..2).for_each(|_| self.send_rumor(state, &write, output))
                 }
-                // A known rumor continues with probability 1 − 1/K.
+                // This node knew the rumor. Send the sender's copy on with probability 1 − 1/K, unless the write was
+                // overwritten since.
                 (Some(k), Merge::Known)
                     if state.rng().u8(..k.max(1)) > 0 && is_latest_write(state, &write) =>
                 {

@@ -5,16 +5,19 @@
 //! gets one round before any gets a second. Peers that have never had a round come first.
 //!
 //! # Eager pushes
-//! Up to the fan-out, a write goes straight to every live peer. With more peers, the sorted ids of all live nodes are
-//! cut into about √n *spans*, and the lowest id in each span is its *hub*. The writer sends to the hubs. Each hub
-//! relays to the rest of its span, and splits it again if it still exceeds the fan-out. Nodes with the same view of
-//! live peers compute the same spans. While views differ, a node may get a write twice, or miss it until a round
-//! delivers it.
+//! With no more live peers than the fan-out, the writer sends a write directly to each. With more, it sorts the ids of
+//! all n live nodes and cuts them into about √n *spans*. The lowest id in each span is its *hub*. The writer sends to
+//! the hubs, and each hub relays to the rest of its span. If that rest still exceeds the fan-out, the hub cuts it into
+//! spans again. For example, 25 nodes form 5 spans, and each of the 5 hubs relays to 4 nodes.
+//!
+//! Nodes that agree on who is live compute the same spans. While they disagree, a node may get a write twice, or miss
+//! it until a round delivers it.
 //!
 //! So a writer sends about √n messages per write instead of n, or about 2√n if it is a hub itself.
 //!
-//! A hub batches the writes that arrive within the *relay window* into one message per receiver. The default window is
-//! about the time of one hop. It adds half a hop of delay on average, and one at most.
+//! A hub collects writes for a short time, the *relay window*, and then sends one message per receiver. The default
+//! window is about the one-way delay of a link (a hop). So it delays a write by half a hop on average, and by one at
+//! most.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,53 +54,58 @@ pub(crate) struct Peer {
     /// Whether this node accepts writes from the peer, and whether it sends writes to the peer.
     pub(crate) accepts_writes: bool,
     pub(crate) sends_writes: bool,
-    /// This node's origin according to the peer's last handshake. The peer drops requests from any other origin.
+    /// The origin under which the peer knows this node, according to its last handshake. The peer drops requests that
+    /// this node sends under any other origin.
     pub(crate) knows_as: Option<Origin>,
     /// Whether the peer is waiting for a full copy. It sends no data meanwhile.
     pub(crate) awaits_full_copy: bool,
     /// Whether the peer sends no data, because it is waiting for a full copy or has late writes.
     pub(crate) withholds: bool,
-    /// This node's decision on whether to gossip with the peer under its current origin.
+    /// Whether this node accepts the data of the peer's current origin, and if not, why.
     pub(crate) clearance: Clearance,
-    /// The content of our last handshake to the peer: its origin, its clearance, and whether this node was waiting for
-    /// a full copy.
+    /// What this node's last handshake told the peer: the peer's origin, the `clearance` for that origin, and whether
+    /// this node was waiting for a full copy. If any of them changes, a new handshake is due.
     pub(crate) sent_clearance: Option<(Origin, Clearance, bool)>,
     /// When this node last requested a handshake from the peer.
     pub(crate) handshake_requested_at: Option<Time>,
-    /// The number of handshake requests since the link was last open both ways.
+    /// The number of handshake requests since the link last carried writes in both directions.
     pub(crate) handshake_requests: u32,
-    /// How many times the peer did not know this node's roster entry although its Lamport counter equalled the entry's.
+    /// How often the peer did not know this node's roster entry, although the entry's Lamport counter equalled the
+    /// peer's. The entry may then have lost to a concurrent write, so this node writes it again, at most
+    /// `COUNTER_TIES_MAX` times.
     pub(crate) counter_ties: u8,
-    /// The mode in which the cluster is to start, according to the peer's last handshake.
+    /// The mode in which a new cluster is to start, according to the peer's last handshake.
     pub(crate) start: Start,
-    /// The *floor* of the peer's vector at its last handshake: a number that identifies the peer's latest fold.
+    /// A number that identifies the peer's latest fold (`VersionVector::floor`), from its last handshake. A new number
+    /// means that the peer has folded since.
     pub(crate) floor: u64,
-    /// The peer's vector when the link opened, if this node had tombstones then. Every later delta from the peer was
-    /// built from a state at least this recent.
+    /// The peer's version vector when this node began to accept its writes. It is recorded only if this node had
+    /// tombstones then. The peer builds every later delta from a state that has at least these dots.
     pub(crate) held: VersionVector,
-    /// Whether the peer must adopt this node's fold.
+    /// Whether the peer has missed this node's latest fold, and must adopt it.
     pub(crate) is_stale: bool,
-    /// The hash of the vector that was last reported to the peer for tombstone collection.
+    /// The hash of the version vector that this node last reported to the peer for tombstone collection.
     pub(crate) reported: Option<DigestHash>,
     /// How many of this node's dots the peer lacked at its last digest, and when that was.
     pub(crate) lacked: Option<(u64, Time)>,
-    /// How many of this node's dots the peer held at that time.
+    /// How many of this node's dots the peer had at that digest.
     pub(crate) shared_dots: u64,
 }
 
 /// The live peers, and the order in which they become partners for rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    /// Sorted, and a superset of the live peers. The nodes of a simulated mesh share one list, so that a large
-    /// simulation needs little memory.
+    /// The sorted ids of the live peers. With `assumed`, it also lists this node and nodes that are down, because all
+    /// nodes of a large simulation then share one list to save memory.
     ids: Arc<Vec<NodeId>>,
-    /// The state of the link to each node in `ids`; `None` for a node that is down.
+    /// The state of each peer. `None` marks a node in `ids` that is not a live peer, which happens only with `assumed`.
     links: BTreeMap<NodeId, Option<Peer>>,
     /// The state of every node in `ids` that has no entry in `links`. Only a simulation sets it; see [`Self::assume`].
     assumed: Option<Peer>,
     /// How many live peers have each round trip.
     round_trips: BTreeMap<Duration, usize>,
-    /// The remaining partners of the current group, and that group's index.
+    /// The peers of the current group (see `SHUFFLE_GROUP_MAX`) that have yet to get their round, and that group's
+    /// index.
     permutation: Vec<NodeId>,
     shuffle_group: Option<usize>,
     /// The extra time that timeouts get on slow links.
@@ -106,17 +114,18 @@ pub(crate) struct Peers {
     pub(crate) last_up: Option<Time>,
 }
 
-/// One message of an eager push: its receivers, and the span to which they relay it.
+/// One message of an eager push.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Leg {
     pub(crate) to: Arc<[NodeId]>,
+    /// The nodes to which the receiver, a hub, must relay the message.
     pub(crate) relay: Option<Span>,
-    /// Whether the message waits for the relay window, because a hub sends it to its own span.
+    /// Whether the message waits for the relay window. That is so when a hub sends it to the nodes of its own span.
     pub(crate) is_batched: bool,
 }
 
 impl Peer {
-    /// Creates a peer's state. A link that `is_cleared` is open both ways without a handshake.
+    /// Creates a peer's state. With `skips_handshake`, the link carries writes in both directions from the start.
     fn new(round_trip: Duration, is_cleared: bool) -> Self {
         Self {
             has_had_round: false,
@@ -143,7 +152,9 @@ impl Peer {
 }
 
 impl Peers {
-    /// Creates open links to all of the sorted `ids` except `me`. A link takes memory only once it is used.
+    /// Creates the peers of a simulated node that starts with working links to all of the sorted `ids` except `me`. One
+    /// shared state, `assumed`, stands for all links, and a link gets a copy of its own only when `live_mut` asks for
+    /// it.
     pub(super) fn assume(ids: Arc<Vec<NodeId>>, me: NodeId, round_trip: Duration) -> Self {
         Self {
             round_trips: (ids.len() > 1).then(|| (round_trip, ids.len() - 1)).into_iter().collect(),
@@ -154,8 +165,8 @@ impl Peers {
         }
     }
 
-    /// Adds a peer, or records its latest round trip. Returns whether the peer is new. A new link that `is_cleared` is
-    /// open both ways without a handshake.
+    /// Adds a peer, or records its latest round trip. Returns whether the peer is new. With `skips_handshake`, a new
+    /// link carries writes in both directions from the start.
     pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, is_cleared: bool) -> bool {
         *self.round_trips.entry(round_trip).or_default() += 1;
         if let Some(link) = self.live_mut(peer) {
@@ -195,7 +206,8 @@ impl Peers {
         self.live(peer).is_some_and(|link| link.knows_as == Some(origin))
     }
 
-    /// Whether any peer held both dots when its link opened, according to [`Peer::held`].
+    /// Whether any live peer already had both dots when this node began to accept its writes, according to
+    /// `Peer::held`.
     pub(crate) fn held_both(&self, one: Dot, other: Dot) -> bool {
         let mut links = self.ids().filter_map(|peer| self.live(peer));
         links.any(|link| link.held.contains(one) && link.held.contains(other))
@@ -291,7 +303,8 @@ impl Peers {
         None
     }
 
-    /// Refills the permutation from the next group. With n groups, a group is every n-th id, and the first is random.
+    /// Refills the permutation with the next group's ids, in random order. With n groups, group i has every n-th id,
+    /// starting at index i. A node begins with a random group.
     fn shuffle_next_group(&mut self, rng: &mut fastrand::Rng) {
         let groups = self.ids.len().div_ceil(SHUFFLE_GROUP_MAX);
         let shuffle_group = match self.shuffle_group {
@@ -303,8 +316,8 @@ impl Peers {
         rng.shuffle(&mut self.permutation);
     }
 
-    /// Returns the default relay window: the time of the shortest hop. The minimum is used because load only ever
-    /// inflates a measured round trip.
+    /// Returns the default relay window: half of the shortest round trip to a peer. The shortest is used because load
+    /// only ever inflates a measured round trip.
     pub(crate) fn relay_window(&self) -> Duration {
         let hop = self.round_trips.keys().next().map(|shortest| *shortest / 2);
         hop.filter(|hop| *hop >= RELAY_WINDOW_MIN).unwrap_or_default().min(RELAY_WINDOW_MAX)

@@ -1,16 +1,20 @@
 //! Eager pushes: a write is sent as soon as it is made, and relayed in large clusters.
 //!
-//! `peers` decides the routing. A *leg* is the set of receivers of one message: in a small cluster, all peers. In a
-//! large cluster, a *hub* relays to other nodes, and batches writes per leg until the relay window closes.
+//! In a small cluster, the writer sends one message to all peers. In a large cluster it sends to a few *hubs*, and each
+//! hub relays the write to a group of other nodes. A hub collects writes for a short time, the *relay window*, and then
+//! relays them together. The module `peers` chooses the hubs. It describes each message as a `Leg`: the receivers, and
+//! the nodes to which they must relay it.
 //!
-//! A large value skips the hubs if its receivers can forward parts of it to each other (`transfer::stripes`).
+//! A large value may bypass the hubs. Its receivers then each get a part of it, a *stripe*, and forward that to each
+//! other (`transfer::stripes`).
 //!
-//! Every message costs processor time, so pushes are rate-limited. A write is pushed at once, unless pushes already
-//! leave at their highest sustained rate. The write is then *held back* until the *pause* after the last push ends, 256
-//! KiB are waiting, or a message of another kind is sent.
+//! Every message costs processor time, so a shard limits the rate of its pushes. Each push starts a short *pause*. A
+//! write that comes during the pause is *held back*, and is sent together with the other writes of that pause. They
+//! leave when the pause ends, when 256 KiB are waiting, or when the shard sends a message of another kind. A write
+//! after a quiet time is never held back.
 //!
-//! A push of a large value may queue on a slow link. While such pushes are queued, a periodic check withdraws those
-//! whose values were overwritten.
+//! The push of a large value may wait in the queue of a slow link, and a client may overwrite the value meanwhile. A
+//! periodic check *withdraws* such pushes: it removes them from the queue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,20 +36,22 @@ use crate::protocol::wire::message::{Message, Span};
 /// A hub relays its batch without waiting for the window once it exceeds this many bytes.
 const RELAY_BATCH_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
-/// The sustained time between pushes, per receiver. Even a tiny message costs its sender and receiver 80 to 200 µs of
-/// processor time together.
+/// The length of the pause after a push, per receiver. Even a tiny message costs its sender and receiver 80 to 200 µs
+/// of processor time together.
 const PAUSE_PER_PEER: Duration = Duration::from_micros(250);
 /// More receivers than this do not lengthen the pause.
 const PAUSE_PEERS_MAX: usize = 16;
 
-/// How many bytes are held back at most, in messages of [`PUSH_BYTES_MAX`].
+/// How many bytes of pushes are held back at most. They are then sent in messages of about [`PUSH_BYTES_MAX`].
 const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
-/// How long after the end of a pause the shard's own timer sends held-back pushes, if the caller has not done so.
+/// The shard's caller should send the held-back pushes when the pause ends. If it has not done so after this further
+/// time, the shard's own timer sends them.
 const HELD_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// How often queued pushes are checked for overwritten values, and the minimum time for which checks continue after a
-/// large push. The minimum is needed because the caller may encode and queue that push later, on another thread.
+/// How often the links' queues are checked for pushes of overwritten values, and how long the checks continue after a
+/// large push even if they find nothing queued. The shard's caller may encode and queue that push later, on another
+/// thread, so the first checks could miss it.
 const WITHDRAWAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const WITHDRAWAL_CHECK_TIME_MIN: Duration = Duration::from_millis(500);
 
@@ -59,8 +65,8 @@ struct WithdrawalCheck {
 /// The routing of this node's pushes, and the writes that wait to be pushed or relayed.
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
-    /// The legs of a local write and the relay window, for the current set of live peers. Computed lazily, because many
-    /// peers often come and go at once.
+    /// The cached result of `Gossip::route`. It is computed only when it is needed, because many peers often come and
+    /// go at once.
     route: Option<(Arc<[Leg]>, Duration)>,
     /// The writes that this node relays as a hub when the relay window closes, at `relay_deadline`.
     relay_batch: Vec<(Leg, Write)>,
@@ -68,11 +74,12 @@ pub(crate) struct Pushes {
     relay_deadline: Option<Time>,
     /// Pushes that are held back because they followed the previous ones too soon.
     held: Vec<Send>,
-    /// Until when pushes are held back.
+    /// When the current pause ends.
     pause_until: Time,
     /// Set while large pushes may be queued.
     withdrawal_check: Option<WithdrawalCheck>,
-    /// Whether internal writes are pushed even without [`Config::eager`], which then concerns only clients' writes.
+    /// Whether the writes of the log and the roster are pushed even if [`Config::eager`] is off. That setting then
+    /// affects only clients' writes.
     always_pushes_internal_writes: bool,
 }
 
@@ -108,15 +115,17 @@ impl Pushes {
         }
     }
 
-    /// Holds back the messages in `output` if they are all pushes and other pushes were sent very recently. Must be the
-    /// last step before the caller processes the output.
+    /// Holds back the messages in `output` if they are all pushes and the pause has not ended. Otherwise leaves them to
+    /// be sent, and starts the next pause if any is a push. Also schedules the withdrawal check for a large push. Call
+    /// it last, before the output is processed.
     pub(crate) fn hold_back(&mut self, now: Time, output: &mut Output) {
         self.restore_held(output);
         let is_push = |send: &Send| {
             send.lane == Lane::Push && matches!(send.envelope.message, Message::Push { .. })
         };
         let bytes: usize = output.send.iter().map(Send::bytes).sum();
-        // `comes_back` is the caller's promise to finish the output again when the pause ends.
+        // With `comes_back`, the shard's caller promises to call `Shard::finish` again when the pause ends. Without
+        // that promise nothing is held back.
         let may_wait = std::mem::take(&mut output.comes_back) && now < self.pause_until;
         if may_wait && bytes < HELD_BYTES_MAX && output.send.iter().all(is_push) {
             self.held.append(&mut output.send);
@@ -124,8 +133,8 @@ impl Pushes {
             let peers: usize =
                 output.send.iter().filter(|it| is_push(it)).map(|it| it.to.len()).sum();
             let pause = PAUSE_PER_PEER * peers.min(PAUSE_PEERS_MAX) as u32;
-            // The pause counts from the end of the previous pause. After a quiet time it has therefore already passed,
-            // and a second push may follow this one at once.
+            // The new pause counts from the end of the previous one, not from now. After a quiet time it is therefore
+            // over already, and a second push may follow this one at once. Only the third has to wait.
             self.pause_until = (self.pause_until.min(now) + pause).max(now);
         }
         if bytes >= VALUE_BYTES_MIN && output.send.iter().any(pushes_large_value) {
@@ -180,7 +189,7 @@ fn pushes_large_value(send: &Send) -> bool {
 }
 
 impl Gossip {
-    /// Returns the legs of a local write and the relay window.
+    /// Returns the messages with which this node pushes its own writes to the live peers, and the relay window.
     pub(super) fn route(&mut self, config: &Config) -> (Arc<[Leg]>, Duration) {
         let route = self.pushes.route.get_or_insert_with(|| {
             let window = config.relay_window.unwrap_or_else(|| self.peers.relay_window());
@@ -213,14 +222,16 @@ impl Gossip {
         write: &Write,
         output: &mut Output,
     ) {
+        // The lab can spread writes as rumors instead (`overlay`).
         if self.overlay.rumor.is_some() {
             return self.send_rumor(state, write, output);
         }
         if let Some(bytes) = self.bytes_to_stripe(write) {
             let receivers: Arc<[_]> = self.peers.receivers().collect();
             let striped = state.transfers().forwarders(now, &receivers, bytes).len();
-            // With stripes, this node sends one copy for all `striped` receivers together, and one for each other
-            // receiver. Through the hubs it sends one copy per hub. Skip the hubs unless they need fewer copies.
+            // Compare how many copies of the value this node has to send. With stripes it sends one copy for all
+            // `striped_count` receivers together, and one for each other receiver. Through the hubs it sends one copy
+            // per hub. Bypass the hubs unless they need fewer copies.
             if striped > 0
                 && receivers.len() - striped < Peers::hubs(receivers.len(), state.config().fanout)
             {
@@ -240,7 +251,8 @@ impl Gossip {
         }
     }
 
-    /// Relays the writes of a received push to the nodes in `span`. `merged` has the result of merging each write here.
+    /// As a hub, relays the writes of a received push to the range of node ids `span`. `merged` has the result of
+    /// merging each write here.
     pub(crate) fn relay(
         &mut self,
         state: &mut Replicated,
@@ -250,13 +262,13 @@ impl Gossip {
         merged: Vec<Merge>,
         output: &mut Output,
     ) {
-        // Without a roster no tombstone is ever collected, so every write may be relayed.
+        // A shard without a roster never collects tombstones, so the problem below cannot occur there.
         let only_winners = state.config().roster;
         #[cfg(test)]
         let only_winners = only_winners && !state.has_injected_bug(InjectedBug::RelaysLosers);
         if only_winners {
-            // Relay only writes that won here. A write that lost to a tombstone must not reach a node that has
-            // collected that tombstone.
+            // Relay only the writes that won their merge here. A write may have lost to a tombstone that another node
+            // has already collected. If the write reached that node, it would revive the deleted key.
             let mut merged = merged.into_iter();
             writes.retain(|_| merged.next() == Some(Merge::Applied));
         }
@@ -269,7 +281,8 @@ impl Gossip {
         }
     }
 
-    /// Drops pushed writes that would leave too many gaps in the vector.
+    /// Drops the received writes that would add too many gaps or origins to the version vector. A round delivers them
+    /// later.
     pub(crate) fn drop_fragmenting_writes(&self, state: &mut Replicated, writes: &mut Vec<Write>) {
         let sent = writes.len();
         writes.retain(|write| {
@@ -295,8 +308,8 @@ impl Gossip {
         }
     }
 
-    /// Returns the size of a write's largest value, if it may be sent in stripes. An overlay rules out stripes, because
-    /// they would use links outside it.
+    /// Returns the size of a write's largest value, if the write may be sent in stripes. That is not allowed if an
+    /// overlay restricts which nodes gossip with each other, because stripes travel between all receivers.
     #[inline]
     fn bytes_to_stripe(&self, write: &Write) -> Option<usize> {
         let largest = write.cells.iter().filter_map(|it| Some(it.content.value()?.len())).max();

@@ -15,7 +15,7 @@ use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::message::{Message, RoundId};
 use crate::protocol::wire::outcome::Token;
 
-/// The maximum number of open queries in each direction. Beyond it the oldest query is dropped, and its requester
+/// The maximum number of pending queries in each direction. Beyond it the oldest query is dropped, and its requester
 /// retries.
 const OPEN_MAX: usize = 4_096;
 
@@ -26,11 +26,11 @@ pub(crate) const QUERY_LIFETIME: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DotRequester {
     pub(crate) token: Token,
-    /// Whether the requester also wants the second answer.
+    /// Whether the requester, after a no, also waits for the second answer, which says that the write has arrived.
     pub(crate) awaits_yes: bool,
 }
 
-/// The open queries in both directions.
+/// The queries that this node has sent or received, and for which another answer may follow.
 #[derive(Debug, Default)]
 pub(crate) struct DotQueries {
     /// The queries that this node has sent, oldest first.
@@ -80,7 +80,8 @@ impl DotQueries {
         });
     }
 
-    /// Returns the token of the request that waits for this answer. Closes the query unless a second answer is wanted.
+    /// Returns the token of the request that waits for this answer. Forgets the query, unless the answer is no and the
+    /// requester waits for a yes.
     pub(crate) fn take_requester(
         &mut self,
         peer: NodeId,

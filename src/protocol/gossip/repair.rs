@@ -93,6 +93,7 @@ impl Gossip {
                         output.append.allow_split();
                     }
                 }
+                // The repair may have replaced cells. Tell the outgoing deltas, as after any merge.
                 self.exchanges.on_displaced(state.store().displaced(), dot..=dot);
                 state.store_mut().clear_displaced();
             }
@@ -155,6 +156,7 @@ impl Gossip {
         let round = RoundId(state.rng().u64(..));
         let empty = VersionVector::default();
         self.exchanges.record_sent_digest(peer, round, DigestHash::of(&empty));
+        // Ask for the peer's cells, and offer none of ours.
         let interest = Interest { take: true, give: false };
         let message = Message::Digest { round, digest: Digest(empty), wish: interest };
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);

@@ -1,8 +1,10 @@
 //! Anti-entropy rounds, which deliver every write that a push did not.
 //!
-//! Every interval a node opens a round with one peer. It sends the hash of its version vector, and the vector itself if
-//! that is short. If the hashes are equal, the peer does not reply, unless the opener is waiting for a full copy.
-//! Otherwise the round continues in the directions that the opener's strategy asks for:
+//! Every interval a node opens a round with one peer, by sending it an `Open` message. That has the hash of the
+//! opener's version vector, and the vector itself if it is short. If the hashes are equal, the peer does not reply,
+//! unless the opener is waiting for a full copy. Otherwise the round continues in the directions that the opener's
+//! strategy asks for. The table lists the messages in order. The two sides take turns, and `+` joins the contents of
+//! one message.
 //!
 //! | strategy | short vector | long vector |
 //! |---|---|---|
@@ -11,10 +13,14 @@
 //! | push-pull | open, delta + digest, delta | open, digest, delta + digest, delta |
 //!
 //! A side that has nothing to send omits its message. Any message can be lost without blocking anything, and the next
-//! round makes up for it. An *exchange* is the transfer of one delta; see `delta`.
+//! round makes up for it.
 //!
 //! A message's `Interest` (its `wish` field) gives the directions that its sender asks for: `take` to receive the
 //! writes that it lacks, and `give` to send those that the peer lacks.
+//!
+//! The transfer of one delta is an *exchange*; `delta` has its rules. A large delta travels in chunks, and the receiver
+//! acknowledges each with a `Credit` message, which allows the sender another chunk. The last chunk carries `Captured`:
+//! the sender's version vector and Lamport counter from when the exchange began.
 
 use std::time::Duration;
 
@@ -67,7 +73,8 @@ pub(crate) struct Opening {
 pub(crate) struct CompletedDelta {
     peer: NodeId,
     incoming: Incoming,
-    /// Whether the delta had several chunks, and therefore a stream of credit messages that must be closed.
+    /// Whether the delta had several chunks. This node has then opened a stream for its `Credit` messages, and must
+    /// close it.
     has_stream: bool,
 }
 
@@ -77,7 +84,8 @@ pub(crate) fn load_of(writes: &[Write]) -> Load {
     Load { cells: cells().count() as u64, bytes: cells().map(name_and_value_bytes).sum() }
 }
 
-/// Whether a new delta would duplicate a delta or log entries that are already arriving.
+/// Whether this node is already receiving the large values of a delta or of log entries. A new delta would probably
+/// send the same writes again.
 fn would_duplicate(state: &Replicated, now: Time) -> bool {
     state.transfers().is_receiving(&[Kind::Delta, Kind::Log], now)
 }
@@ -122,7 +130,9 @@ impl Gossip {
         state.sender().send(peer, Lane::Exchange { round, last: true }, open, output);
     }
 
-    /// Whether to request a delta from `peer` now. If not, the request is postponed until it is allowed.
+    /// Whether this node may request a delta from `peer` now. It may not while the missing writes may already be
+    /// arriving, from the log or in a large delta. The peer is then *postponed*: this node opens a round with it
+    /// afterwards.
     fn may_request(&mut self, state: &Replicated, peer: NodeId, now: Time) -> bool {
         self.exchanges.is_paused |= would_duplicate(state, now);
         self.exchanges.may_request(peer, now)
@@ -133,7 +143,8 @@ impl Gossip {
         self.exchanges.progress()
     }
 
-    /// Compares the opener's hash with ours. Returns true on damage: the peer has the same dots but other cells.
+    /// Handles a peer's `Open` by comparing the hash of its vector with ours. Returns true if the peer has the same
+    /// dots but other cells, which means that one of the two replicas is damaged.
     pub(crate) fn receive_open(
         &mut self,
         state: &mut Replicated,
@@ -156,7 +167,8 @@ impl Gossip {
         match digest {
             Some(digest) => self.receive_digest(state, now, peer_round, digest, interest, output),
             None => {
-                // The opener's vector was too long to include. Send ours, with the opener's directions reversed.
+                // The opener's vector was too long to include, so send ours. Reverse the directions: we take if the
+                // opener gives, and give if it takes.
                 let may_request = self.may_request(state, peer, now);
                 let interest = Interest { take: interest.give && may_request, give: interest.take };
                 if interest.take || interest.give {
@@ -181,12 +193,13 @@ impl Gossip {
         self.peers.live(peer)?.lacked
     }
 
-    /// Returns an upper bound on the dots that `peer` lacks: those from [`Self::lag`], plus all that this node has
-    /// gained since.
+    /// Returns an upper bound on the dots that `peer` lacks: those that it lacked at its last digest, plus all that
+    /// this node has gained since.
     pub(crate) fn lag_max(&self, state: &Replicated, peer: NodeId) -> u64 {
         let link = self.peers.live(peer);
         let lacked = link.and_then(|it| it.lacked).map_or(0, |(writes, _)| writes);
-        // A fold takes dots out of the vector, which can make the difference too small. So report at least `lacked`.
+        // A fold removes dots from our vector. Its count can then fall below `shared_dots`, although the peer has
+        // received nothing. So report at least `lacked`.
         state.vector().dots().saturating_sub(link.map_or(0, |it| it.shared_dots)).max(lacked)
     }
 
@@ -229,7 +242,8 @@ impl Gossip {
         if let Err(why) = state.validate_peer_vector(&theirs) {
             return self.on_violation(state, peer, why, output);
         }
-        // An empty digest may ask for a full comparison, so it says nothing about the peer's lag.
+        // A peer that repairs damage sends an empty digest to get all cells (see `repair`). So an empty digest says
+        // nothing about the peer's lag.
         if !theirs.is_empty() {
             self.record_lag(state, now, peer, state.vector().without(&theirs).dots());
         }
@@ -244,9 +258,10 @@ impl Gossip {
         }
     }
 
-    /// Starts sending the cells whose dots are not in `theirs`, with our digest if `sends_digest`. Returns false if
-    /// there are no such cells, the link is closed to sending, this round is being answered already, or too many deltas
-    /// are in flight.
+    /// Starts sending the cells whose dots are not in `theirs`, with our digest if `sends_digest`.
+    ///
+    /// Returns false, and sends nothing, if there are no such cells, if this node may not send writes to the peer, if
+    /// it is already sending a delta for this round, or if too many deltas are in flight.
     fn send_delta(
         &mut self,
         state: &mut Replicated,
@@ -266,8 +281,9 @@ impl Gossip {
         let id = ExchangeId(state.rng().u32(..));
         let exchange = Outgoing::new(round, id, captured, theirs, now + PATIENCE);
         let Some(mut exchange) = exchange else { return false };
-        // After a fold, the vector no longer lists the folded origins. A peer that wants everything needs their cells
-        // too.
+        // Once this replica has folded (its `floor` is above 0), its vector no longer lists the folded origins,
+        // although it still stores their cells. Comparing vectors misses those cells, so add them for a peer that wants
+        // everything.
         if state.vector().floor() > 0 && (wants_full_copy || theirs.is_empty()) {
             exchange.include(&state.store().folded_dots(state.vector()).without(theirs));
         }
@@ -289,7 +305,8 @@ impl Gossip {
         true
     }
 
-    /// Sends as much of an exchange as there is credit for.
+    /// Sends as many chunks of an exchange as its credit allows. Aborts the exchange instead if it is *overrun*: too
+    /// many of its unsent cells were overwritten, and their replacements are queued.
     fn send_chunks(
         &mut self,
         state: &mut Replicated,
@@ -319,8 +336,10 @@ impl Gossip {
         }
     }
 
-    /// Quarantines a peer for a protocol violation, unless the cause is that this node has lost its own writes
-    /// (*amnesia*).
+    /// Quarantines a peer for a protocol violation.
+    ///
+    /// There is one exception, in a cluster with a roster. If the peer has a dot of our origin that we never issued,
+    /// this node concludes that it has lost its own writes (*amnesia*), and resyncs instead.
     pub(crate) fn on_violation(
         &mut self,
         state: &mut Replicated,
@@ -359,8 +378,8 @@ impl Gossip {
         state.sender().send(peer, lane, Message::Decline { round }, output);
     }
 
-    /// Stops a delta that the peer has declined because it is busy with another. The reply closes the delta's stream.
-    /// The peer requests the remainder later.
+    /// Stops sending a delta that the peer has declined because it is busy with another. This node replies with a
+    /// `Decline` of its own, which closes the delta's stream. The peer requests the remainder later.
     pub(crate) fn receive_decline(
         &mut self,
         state: &Replicated,
@@ -398,7 +417,7 @@ impl Gossip {
         }
     }
 
-    /// Returns the time that slow links add to [`PATIENCE`], the timeout of an exchange.
+    /// Returns the time that slow links add to [`PATIENCE`], the time for which an exchange may be silent.
     pub(crate) fn exchange_slack(&self, now: Time) -> Duration {
         self.peers.slack.times(CHUNK_ROUND_TRIPS, now)
     }
@@ -416,9 +435,10 @@ impl Gossip {
         }
     }
 
-    /// Accounts for a chunk whose writes were applied, and gives the sender credit for another. `load` is the chunk's
-    /// size, and `new_writes` counts its writes that this node lacked. Returns the sender's captured state and the
-    /// delta once all chunks have arrived.
+    /// Records a received chunk whose writes were applied, and gives the sender credit for another. `load` is the
+    /// chunk's size, and `new_writes` counts its writes that this node lacked.
+    ///
+    /// Once all chunks have arrived, returns the sender's `Captured` vector and the completed delta.
     pub(crate) fn track_chunk(
         &mut self,
         state: &Replicated,
@@ -452,7 +472,8 @@ impl Gossip {
         Some((captured, CompletedDelta { peer, incoming, has_stream: number > 0 }))
     }
 
-    /// Records the dots of a chunk that were not merged, because this replica accepts them only from the log.
+    /// Records the dots of a chunk's writes that this replica did not merge. A voter that follows the log refuses the
+    /// log's writes and late writes when they come by gossip, because it must apply them at their slot.
     pub(crate) fn record_refused(&mut self, peer: NodeId, round: RoundId, refused: &VersionVector) {
         for (from, delta) in &mut self.exchanges.incoming {
             if (*from, delta.round) == (peer, round) {
@@ -461,7 +482,11 @@ impl Gossip {
         }
     }
 
-    /// Merges the vector of a complete delta as soon as this node holds `awaited` and all of the delta's refused dots.
+    /// Merges the sender's `vector` at the end of a delta, which marks all its dots as received.
+    ///
+    /// That must not happen while some of those writes have yet to come through the log, or this node would claim
+    /// writes that it lacks. So the merge is deferred until this node has the dots in `awaited`, and all that it
+    /// refused from the delta.
     pub(crate) fn merge_vector_after(
         &mut self,
         state: &mut Replicated,
@@ -501,7 +526,8 @@ impl Gossip {
         result.map_err(|why| self.on_violation(state, peer, why, output)).is_ok()
     }
 
-    /// Ends a complete delta: reports it (`Event::Filled`), resumes postponed rounds and closes its stream.
+    /// Ends a complete delta: reports it (`Event::Filled`), finishes the repair if the delta was part of one, opens
+    /// rounds with the postponed peers, and closes the stream of `Credit` messages.
     pub(crate) fn end_delta(
         &mut self,
         state: &mut Replicated,

@@ -9,14 +9,16 @@ use crate::protocol::wire::boundary::Output;
 /// The peer that was picked for a round.
 pub(crate) struct Partner {
     pub(crate) peer: NodeId,
-    /// Whether a round was opened. That needs a link that carries data in at least one direction.
+    /// Whether a round was opened. It is not if the link is closed to writes in both directions.
     pub(crate) has_round: bool,
-    /// Whether a direction of the link is closed.
+    /// Whether the link does not yet carry writes in both directions, which only a handshake can change.
     pub(crate) needs_handshake: bool,
 }
 
 impl Gossip {
-    /// Schedules the first round. A random phase keeps nodes that started together apart.
+    /// Schedules the first round at a random time within the interval, so that nodes that started together do not
+    /// gossip at the same instants. Experiments with *classic* rounds want exactly that, and use the next multiple of
+    /// the interval.
     pub(crate) fn start_rounds(&mut self, state: &mut Replicated, now: Time) {
         if self.next_round.is_none() {
             let interval = state.config().interval;
@@ -53,7 +55,8 @@ impl Gossip {
         Some(Partner { peer, has_round: !is_closed, needs_handshake: !is_open_both_ways })
     }
 
-    /// Applies a new interval and fan-out.
+    /// Applies a changed interval and fan-out from the configuration: chooses the push targets anew, and reschedules
+    /// the next round.
     pub(crate) fn retune(&mut self, state: &mut Replicated) {
         self.pushes.reroute();
         if self.next_round.take().is_some() {

@@ -1,9 +1,10 @@
-//! Moves a slow *full sync*, in which a replica fetches all data from one peer (its *source*), to a much faster peer. A
-//! sync moves at most once.
+//! Restarts a slow *full sync* with a much faster peer. In a full sync, a replica fetches all data from one peer, its
+//! *source*. The source is switched at most once.
 //!
-//! An empty replica syncs from the first peer that connects. If that will take long, the replica measures the bandwidth
-//! from the other *holders* (peers that have the data), by requesting *padding* (filler bytes). The sync moves only if
-//! the source's link is the bottleneck, and a whole copy from another peer takes under half the remaining time.
+//! An empty replica syncs from the first peer that connects, which may have a slow link. If the sync will take long,
+//! the replica measures the bandwidth from the other peers that have the data, by requesting *padding* (filler bytes).
+//! A new source sends everything again. So the replica switches only if the old source's link is the bottleneck, and a
+//! whole copy from the new one takes under half as long as the rest from the old one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,22 +23,24 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 /// Monitoring ends after this long without a delta or a new peer that holds the data.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
-/// A sync with less remaining time than this is not moved.
+/// A sync with less remaining time than this keeps its source.
 const REMAINING_SECONDS_MIN: f32 = 0.5;
 
 /// How many of the nearest peers that hold the data are measured.
 const CANDIDATES_MAX: usize = 4;
 
-/// If padding from the source arrives this many times faster than its data, processors or disks are the bottleneck, so
-/// the sync stays.
+/// If padding from the source arrives this many times faster than its data, the bottleneck is a processor or disk and
+/// not the link. The sync then keeps its source.
 const SPARE_RATE_MAX: f32 = 3.0;
 
 /// Monitors a full sync that is expected or in progress.
 #[derive(Debug, Default)]
 pub(super) struct SyncMonitor {
-    /// The number of dots in each peer's handshake.
+    /// How many dots each peer had at its handshake, as a measure of how much data it has.
     holders: BTreeMap<NodeId, u64>,
+    /// When the sync is next checked.
     pub(super) review_at: Time,
+    /// When the monitoring ends, if no sync is running then.
     expires_at: Time,
     has_moved: bool,
 }
@@ -50,6 +53,7 @@ impl Gossip {
             state.integrity().is_resyncing()
                 || !state.store().has_data() && dots > state.vector().dots()
         };
+        // Measuring links needs the node's `Transfers`. `is_attached` says whether this shard uses them.
         if self.sync_monitor.is_some() || state.transfers().is_attached() && lacks_all() {
             let monitor = self.sync_monitor.get_or_insert_default();
             monitor.holders.insert(peer, dots);
@@ -75,7 +79,8 @@ impl Gossip {
         monitor.expires_at = now + IDLE_TIME;
         let (source_rate, source_dots) =
             (state.transfers().incoming_rate(source), *monitor.holders.get(&source)?);
-        // A replica that has data joins the copy of one specific peer, and cannot change its source.
+        // `self.source` is set while this replica fetches a full copy to join with its own data. Only a resyncing
+        // replica may then switch to another peer.
         let is_source_fixed = self.source.is_some() && !state.integrity().is_resyncing();
         // Measuring is not worthwhile if the rest is hardly larger than the padding.
         let remaining_bytes_min =
@@ -84,6 +89,8 @@ impl Gossip {
             return None;
         }
         let nearest = monitor.other_holders(&self.peers, source, source_dots);
+        // `measure` returns a peer's rate if it is known. Otherwise it requests padding, and a later check gets the
+        // result.
         let mut measure = |peer| state.transfers_mut().measure(now, peer, PaddingBudget::SMALL);
         // Whether a whole copy at `rate` takes under half as long as the rest at `current_rate`.
         let is_worth_moving = |rate: f32, current_rate: f32| {
@@ -121,6 +128,7 @@ impl Gossip {
             self.send_decline(state, source, delta.round, output);
         }
         self.exchanges.forget(source);
+        // Requests to other peers were postponed while that delta was arriving. Forget them, and allow new requests.
         self.exchanges.take_postponed();
         self.exchanges.is_paused = false;
         state.transfers_mut().drop_deltas(now, source);
@@ -128,7 +136,8 @@ impl Gossip {
 }
 
 impl SyncMonitor {
-    /// Returns the usable peers that hold at least 90% as many dots as `source`, with their round trips, nearest first.
+    /// Returns the peers that could replace `source`, with their round trips, nearest first. Such a peer has at least
+    /// 90% as many dots as `source`, this node accepts its writes, and it is not waiting for a full copy itself.
     fn other_holders(
         &self,
         peers: &Peers,
@@ -153,6 +162,7 @@ impl SyncMonitor {
 /// Returns the running sync's source, total bytes and remaining bytes.
 fn sync_progress(exchanges: &Exchanges, state: &Replicated) -> Option<(NodeId, f32, f32)> {
     if let Some(progress) = exchanges.progress() {
+        // `brought` is how much of the delta has arrived.
         let remaining_bytes = progress.expected.bytes.saturating_sub(progress.brought.bytes);
         return Some((progress.from, progress.expected.bytes as f32, remaining_bytes as f32));
     }
