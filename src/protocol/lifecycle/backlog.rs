@@ -19,19 +19,19 @@ use crate::protocol::state::Replicated;
 use crate::protocol::store::index::Slot;
 use crate::protocol::wire::member::MEMBERS_MAX;
 
-/// The default size, unless a tenth of the memory limit is less.
+/// The default limit. A tenth of the memory limit is used instead if that is less.
 const SIZE_DEFAULT: usize = 64 << 20;
 
-/// The estimated memory of an origin that waits for a fold. The origin appears in every vector, including those in the
-/// members' reports (`stability`) and expiry claims (`expiry`).
+/// The estimated memory of an origin that waits for a fold. The origin appears in every version vector, including those
+/// that each member publishes for tombstone collection (`stability`) and for expiry (`expiry`).
 const ORIGIN_BYTES: usize = 4 << 10;
 
-/// The backlog also counts as full, whatever its size, once the vector has more origins than this. They cannot be
-/// folded meanwhile, and peers refuse a vector that exceeds [`ORIGINS_MAX`].
+/// The backlog also counts as full, whatever its size, once the vector has more origins than this. A backlog keeps
+/// origins from being folded, and peers refuse a vector that exceeds [`ORIGINS_MAX`].
 const WAITING_ORIGINS_MAX: usize = ORIGINS_MAX / 4;
 
-/// The backlog also counts as full once the roster has more entries than this. A fold can then remove past members, and
-/// make room for new ones.
+/// The backlog also counts as full once the roster has more entries than this. Dropping a backlog lets a fold remove
+/// past members from the roster, which makes room for new ones.
 const WAITING_MEMBERS_MAX: usize = MEMBERS_MAX / 4;
 
 /// After a member has lost its backlog, collection gets this long to free memory before the next member loses its own.
@@ -43,15 +43,15 @@ const MEASURED_CELLS_MAX: usize = 2_048;
 /// One replica's part of the node's backlog.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// `--backlog-size`.
+    /// The limit in bytes that `--backlog-size` sets, if any.
     size: Option<usize>,
     /// The bytes that the node's other replicas keep for retired members.
     other_bytes: usize,
-    /// The bytes of expired keys, scanned in the order of (expiry time, slot).
+    /// The bytes of the keys that have expired but are not purged yet. The scan goes by (expiry time, slot).
     expired: IncrementalSum<(u64, Slot)>,
     /// The bytes that a fold would free by merging the cells of several origins.
     foldable: IncrementalSum<Slot>,
-    /// How many members had a backlog at the last step.
+    /// How many members had a backlog at the last call of `step`.
     members: usize,
     /// When a member last lost its backlog.
     last_dropped_at: Option<Time>,
@@ -69,8 +69,8 @@ struct IncrementalSum<Position> {
 }
 
 impl<Position: Default + Copy> IncrementalSum<Position> {
-    /// Continues the scan. `measure` finds the first item at or after a position, and returns the position after that
-    /// item, its cells and its bytes.
+    /// Continues the scan for about `MEASURED_CELLS_MAX` cells. `measure` finds the first item at or after a position,
+    /// and returns the position after that item, the item's number of cells and its bytes.
     fn step(&mut self, measure: impl Fn(Position) -> Option<(Position, usize, usize)>) {
         let mut measured = 0;
         while measured < MEASURED_CELLS_MAX {
@@ -106,8 +106,8 @@ impl Backlog {
     /// Estimates how much memory this replica could free if all members were up.
     pub(crate) fn bytes(&self, state: &Replicated, roster: &Roster) -> usize {
         let store = state.store();
-        // Do not count the origins that survive a fold anyway: one per listed member, including recent past members,
-        // and two more for the fold's marker and the log.
+        // Do not count the origins that survive a fold anyway. Each member in the roster has one, including recent past
+        // members. Two more belong to the fold's own marker cell and to the replicated log.
         let foldable_origins = state.vector().len().saturating_sub(roster.members().count() + 2);
         store.tombstone_bytes()
             + self.expired.bytes().max(store.expired_bytes_min(state.wall()))
@@ -115,9 +115,9 @@ impl Backlog {
             + ORIGIN_BYTES * foldable_origins
     }
 
-    /// Continues measuring the backlog, and returns the members that lose theirs now. If the backlog is full, that is
-    /// the longest-absent member, at most once per `DROP_PAUSE`. With `must_drop_all` or a size of 0, it is all
-    /// members.
+    /// Continues measuring the backlog, and returns the members whose backlog the caller must drop now. If the backlog
+    /// is full, that is the longest-absent member, at most once per `DROP_PAUSE`. With `must_drop_all` or a limit of 0,
+    /// it is all members that have a backlog.
     pub(crate) fn step(
         &mut self,
         state: &Replicated,
@@ -127,7 +127,8 @@ impl Backlog {
         let (mut members, now) = (roster.backlogged(), state.now());
         let previous_count = std::mem::replace(&mut self.members, members.len());
         if members.len() < previous_count {
-            // Some member's backlog is about to be freed, so the measurements so far are too high.
+            // A member's backlog has ended since the last call. What was kept for it is about to be freed, so the
+            // measurements so far are too high. Start them again, and begin the pause.
             (self.expired, self.foldable, self.last_dropped_at) =
                 (IncrementalSum::default(), IncrementalSum::default(), Some(now));
         }
@@ -139,6 +140,7 @@ impl Backlog {
             || state.vector().len() > WAITING_ORIGINS_MAX
             || roster.members().count() > WAITING_MEMBERS_MAX;
         let is_pause_over = self.last_dropped_at.is_none_or(|at| now.since(at) >= DROP_PAUSE);
+        // The longest-absent member comes first. Return only that one, or none.
         members.truncate(usize::from(is_full && is_pause_over));
         members
     }

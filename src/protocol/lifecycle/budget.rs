@@ -1,12 +1,13 @@
 //! A node's memory budget: the combined usage of its replicas, and the choice of keys to evict when that is too high.
 //!
-//! Decisions cover all of the node's data replicas; an unpartitioned node has one. Keys compete regardless of their
-//! shard: each replica contributes samples in proportion to its number of keys, and the best candidates overall are
-//! evicted.
+//! The budget applies to all of the node's data replicas together; an unpartitioned node has one. Keys compete
+//! regardless of their shard: each replica contributes samples in proportion to its number of evictable keys, and the
+//! best candidates overall are evicted.
 //!
-//! A deleted key leaves a tombstone until every member has confirmed it. Eviction therefore aims at a *target* below
-//! the `--max-memory` *limit* (`TARGET_PERCENT` of it). As long as eviction can free memory, writes are refused only at
-//! twice the limit (`Replicated::is_full`).
+//! Evicting a key does not free all its memory at once, because it leaves a tombstone until every member has confirmed
+//! the delete. To leave room for tombstones, eviction aims at a *target* below the `--max-memory` *limit*
+//! (`TARGET_PERCENT` of it). And as long as eviction can free memory, writes are refused only at twice the limit
+//! (`Replicated::is_full`).
 //!
 //! A *pass* chooses and deletes one batch of keys, its *victims*.
 
@@ -17,14 +18,15 @@ use crate::protocol::model::cell::Key;
 use crate::protocol::state::{OtherLogs, Replicated};
 pub(crate) use crate::protocol::store::last_use::LEASE_MILLISECONDS;
 
-/// How many keys are sampled for each victim.
+/// How many keys an LRU policy samples for each victim.
 const SAMPLES: usize = 8;
 
-/// The fewest victims that a pass samples for, because the chosen keys may be much smaller than the average key.
+/// The least number of victims that a pass plans for. It estimates that number from the average key's size, but the
+/// chosen keys may be much smaller.
 const VICTIMS_MIN: usize = 8;
 
-/// A pass frees this much more than the excess over the target, so that not every write needs a pass. The slack is at
-/// most the limit divided by `SLACK_DIVISOR`.
+/// A pass frees some slack besides the excess over the target, so that not every write needs a pass. The slack is the
+/// limit divided by `SLACK_DIVISOR`, but at most `SLACK_BYTES_MAX`.
 const SLACK_BYTES_MAX: usize = 64 << 10;
 const SLACK_DIVISOR: usize = 256;
 
@@ -41,9 +43,11 @@ pub(crate) struct Usage {
     /// Memory that cannot be evicted now: orphans, and the keys of replicas that are moving, loading or without a
     /// quorum.
     pub(super) pinned_bytes: usize,
-    /// How many keys are being evicted, or can be evicted once their replica is ready.
+    /// How many keys are not among the `candidates` now, but will still free memory: those that are being evicted, and
+    /// the evictable keys of replicas that cannot evict yet.
     pub(super) deferred: usize,
-    /// The number of replicated logs and the bytes of their tails, which have a separate share of the limit.
+    /// The number of replicated logs, and the bytes of their tails (the slots kept in memory). All tails together have
+    /// a separate budget, a fraction of the limit.
     pub(super) logs: usize,
     pub(super) log_bytes: usize,
 }
@@ -103,8 +107,8 @@ impl Budget {
         for (index, replica) in
             replicas.iter().enumerate().filter(|(_, replica)| replica.usage.candidates > 0)
         {
-            // The replica's share of the samples is rounded at random, so that a key of a small shard is as likely to
-            // be sampled as any other.
+            // The replica gets samples in proportion to its candidates, rounded at random: 0.3 samples become 1 in 30%
+            // of the passes. If they were rounded down, the keys of a small shard would never be sampled.
             let count =
                 (samples * replica.usage.candidates + rng.usize(..all_candidates)) / all_candidates;
             // `None` asks for all of the replica's candidates.
@@ -171,7 +175,7 @@ impl Usage {
         }
     }
 
-    /// Adds the tail of the log to a single replica's usage.
+    /// Returns a single replica's usage, with one log whose tail takes `log_bytes`.
     pub(crate) fn with_log(self, log_bytes: usize) -> Self {
         Self { logs: 1, log_bytes, ..self }
     }

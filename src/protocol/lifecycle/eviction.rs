@@ -23,12 +23,12 @@ pub(super) const TARGET_PERCENT: usize = 90;
 /// How many random slots are tried for each sampled key.
 const TRIES_MAX: usize = 16;
 
-/// The most keys and key bytes of one delete: about a millisecond of work.
+/// The most keys and key bytes in one delete, which then takes about a millisecond.
 pub(super) const BATCH_KEYS_MAX: usize = 1_024;
 pub(super) const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The time after which the delete of a chosen key is proposed again. Choosing other keys instead would delete too many
-/// once the slow proposals commit.
+/// The time after which a victim's delete is proposed again. The first proposal may be lost, or only slow. If other
+/// keys were chosen instead and it then committed after all, too many keys would be deleted.
 const RETRY_TIME: Duration = Duration::from_secs(1);
 
 /// How often deletes in flight are checked for a retry.
@@ -117,9 +117,11 @@ impl Eviction {
         self.next_retry
     }
 
-    /// Returns the replica's memory usage. `may_write` says whether the replica can delete keys now.
+    /// Returns the replica's memory usage, for the node's `budget`. `may_write` says whether the replica can delete
+    /// keys now.
     ///
-    /// While the node is below its target, the result is an upper bound that is free to compute.
+    /// While the node uses less than `TARGET_PERCENT` of its limit, nothing is evicted. The result is then only an
+    /// upper bound, which is cheap to compute: all memory counts as live, and so do expired keys.
     #[inline]
     pub(crate) fn usage(&self, state: &Replicated, may_write: impl FnOnce() -> bool) -> Usage {
         let (store, bytes) = (state.store(), state.memory_bytes());
@@ -137,6 +139,8 @@ impl Eviction {
         // `keys_shown` counts the visible keys, and `keys_ending` those of them that have a TTL.
         let live_keys = store.keys_shown(wall);
         let candidates = if is_volatile { store.keys_ending(wall) } else { live_keys };
+        // `pinned_bytes` is the memory that cannot be evicted now. `deferred` counts the keys that are being evicted,
+        // or that can be once the replica may write again.
         if may_write() {
             Usage {
                 bytes,
@@ -157,7 +161,7 @@ impl Eviction {
         }
     }
 
-    /// Records that these keys are being deleted.
+    /// Records that these keys have been chosen as victims, and that their delete is proposed now.
     pub(crate) fn begin(&mut self, state: &Replicated, now: Time, keys: &[Key]) {
         let (store, wall) = (state.store(), state.wall());
         for key in keys {
@@ -228,12 +232,13 @@ impl Eviction {
             let tried = (0..count * TRIES_MAX).map(|_| rng.usize(..slots));
             found.extend(tried.filter_map(|slot| self.candidate(state, slot)).take(count));
         }
-        // Random picks fall short if few slots hold a candidate, so scan for the rest.
+        // If few slots have a candidate, the random tries find fewer than `count`. Scan the store for the rest.
         let missing = count.map_or(usize::MAX, |count| count - found.len());
         found.extend(self.candidates_in_order(state).take(missing));
         let rank = |candidate: Candidate| {
             if self.policy.is_lru() {
-                // The longest-idle key ranks lowest, and the random lower half breaks ties.
+                // The upper 32 bits make the key that has been idle longest rank lowest. The random lower bits break
+                // ties.
                 (u64::from(u32::MAX - candidate.idle) << 32 | u64::from(rng.u32(..)), candidate.key)
             } else {
                 (rng.u64(..), candidate.key)

@@ -1,67 +1,76 @@
 //! Decides when an expired key may be purged. Every member purges locally, without a message per key.
 //!
-//! A key past its expiry time is invisible, by the clock of the node that serves the request. Its cells remain, because
-//! a write in flight may remove or extend the TTL. To *purge* the key is to drop those cells.
+//! A key past its expiry time (its *deadline*) is invisible, by the clock of the node that serves the request. To
+//! *purge* the key is to drop its cells. A node must not purge on time alone, for two reasons:
 //!
-//! The first write to an expired key begins with an *end marker*, a cell that records the expiry. The end marker
-//! supersedes the expired cells at other nodes, but not concurrent writes that also recreate the key (`store::ends`).
-//!
-//! Purging therefore has two conditions:
-//! - No write can arrive any more from a node that saw the key as live, such as a delayed `PERSIST`.
-//! - Every member drops the expired cells by itself when the key is written again. A node that has purged the key does
-//!   not know that it existed, so its next write comes without an end marker.
+//! - A write may still be in flight from a node that saw the key as live. If that is a `PERSIST`, the key comes back,
+//!   and its cells are needed.
+//! - The first write to an expired key includes an *end marker*, a cell that records the expiry. At other nodes the
+//!   marker supersedes the expired cells, but spares concurrent writes that also recreate the key (`store::ends`). A
+//!   node that has purged the key no longer knows that it existed, and writes it without an end marker. So before any
+//!   node purges, every member must be ready to drop the expired cells by itself when a new write to the key arrives.
 //!
 //! # Claims
-//! Each member publishes an expiry *claim*, a set of watermarks, in one cell under a reserved key. It renews the claim
+//! The members agree on what may be purged through *claims*. A member's claim is one cell under a reserved key, which
+//! replicates like any other. It describes many keys at once, by times and version vectors. The member renews it
 //! periodically while expired keys exist, never once per key.
 //!
-//! A claim has three parts, each of which builds on the one before:
+//! A claim has three parts. An expired key enters them one after the other:
 //!
-//! 1. `clock_floor` and `held`: the member evaluates client requests at `clock_floor` or later, and admits no node that
-//!    lacks the dots in `held`. Those are the dots that all members hold, the *stable* dots (`stability`). They become
-//!    part of the member's horizon.
-//! 2. `purgeable`: a time and a set of dots. A key is *purgeable* if it expires by that time and all its cells have
-//!    such dots. Only nodes that know of its expiry will still write to it.
-//! 3. `agreed`: the keys that all members have declared purgeable, in the same form.
+//! 1. `clock_floor` and `held` are two promises. The member evaluates client requests at the time `clock_floor` or
+//!    later. And it admits no node that lacks the dots in `held`, which are the dots that it knows to be stable
+//!    (`stability`). They become part of its horizon.
+//! 2. `purgeable` is a time and a set of dots. A key is *purgeable* if it expires by that time and the dots of all its
+//!    cells are in that set. With this part the member declares that only nodes that know of the key's expiry will
+//!    still write to it.
+//! 3. `agreed` has the same form. It has the keys that the member has found in part 2 of every member's claim.
 //!
-//! A member advances part 2 once it has part 1 from every member's current incarnation and epoch, and all writes that
-//! they held when they published it. It takes the minimum of their times and the intersection of their vectors. Any
-//! write that arrives later was made by a member that had all these cells and considered the key expired. No clock
-//! needs to be correct for this. [`GRACE`] bounds how far a clock may go *back*, or how far the clock of a newly
-//! admitted node without a claim may lag.
+//! To advance part 2, a member needs part 1 from every member's current incarnation and epoch. It also needs all writes
+//! that each member had when it published that claim. It then takes the minimum of their `clock_floor` times and the
+//! intersection of their `held` vectors. If a write to a key within those bounds arrives later, its writer had all
+//! these cells and considered the key expired. No clock needs to be correct for this. [`GRACE`] bounds how far a clock
+//! may go *back*, or how far the clock of a newly admitted node without a claim may lag.
 //!
-//! Before a member merges a write to a purgeable key, it drops the key's remaining cells (`Expiry::clear`). So once a
-//! key is agreed, no member needs an end marker for it. A member that has declared the key agreed writes a *blank* end
-//! marker, which supersedes nothing.
+//! Each part changes how the member treats the key:
 //!
-//! Once all members have declared the key agreed, its cells are purged (`Shard::expire`) in *slices*, a bounded number
-//! per wake-up. The journal records the purged keys, so that older records do not bring them back. Peers are not
-//! notified.
+//! - Once the key is in its part 2, the member drops the key's old cells before it merges a write to it
+//!   (`Expiry::clear`). It no longer needs an end marker for that.
+//! - Once the key is in its part 3, the member knows that no other member needs an end marker either. If it recreates
+//!   the key, it writes a *blank* end marker, which supersedes nothing.
+//! - Once the key is in part 3 of every member's claim, the member purges it (`Shard::expire`). It works in *slices*, a
+//!   bounded number of keys per wake-up. It journals the purged keys, so that older records do not bring them back, and
+//!   does not notify its peers.
 //!
-//! Part 3 prevents this loss: node A purges a key and writes it again. A no longer knows the expiry time, so its write
-//! cannot say that it came after the expiry. Node B still has the key, and recreates it with an end marker, which
-//! supersedes A's write. So no node purges a key while any member may still write an end marker that is not blank.
+//! Without part 3, a write could be lost. Node A purges a key and writes it again. A no longer knows the expiry time,
+//! so its write cannot say that it came after the expiry. Node B still has the key, and recreates it with an end
+//! marker, which supersedes A's write. So no node purges a key while any member may still write an end marker that is
+//! not blank.
 //!
 //! # The fingerprint
-//! One node may have purged a key that another still has. The fingerprint therefore excludes all keys that expire by
-//! the greatest purgeable time of any member. Claims are cells, so nodes with equal vectors compute the same time
-//! (`store`).
+//! One node may have purged a key that another still has, and their fingerprints must be equal all the same. So the
+//! fingerprint leaves out all keys that expire by the greatest `purgeable` time in any member's claim. Claims are
+//! cells, so nodes with equal vectors compute the same time (`store::deadlines`).
 //!
 //! # After a join
-//! A node adopts the claim of the peer whose full copy it has joined. Outside a resync, it keeps its own claim if that
-//! is at least as far ahead. The peer does not advance its claim while it sends the copy.
+//! A node that has joined a peer's full copy adopts that peer's claim. The peer does not advance its claim while it
+//! sends the copy. If the join was not part of a resync, other members may rely on the node's own claim. The node then
+//! keeps that claim unless the peer's is further ahead.
 //!
 //! # Strong mode
-//! All writes come from the log, which evaluates TTLs by its own clock. A strong epoch starts that clock at the latest
-//! purgeable time of the active members. A voter declares nothing purgeable beyond the log time that it knows, and a
-//! non-voter nothing beyond the voters' claims. An operation depends only on visible data, not on unpurged cells: the
-//! first write to an absent or expired key uses the same dots at every voter (`Execution::prepare_new_key`).
+//! All writes come from the log, which evaluates TTLs by its own clock. The log must never treat a purgeable key as
+//! live. So a strong epoch starts the log's clock at the latest `purgeable` time of the active members. After that, a
+//! voter declares nothing purgeable beyond the log time that it knows, and a non-voter nothing beyond the voters'
+//! claims.
+//!
+//! Voters purge at different moments, but must get the same result from each log entry. An operation therefore depends
+//! only on visible data. The first write to an absent or expired key uses the same dots at every voter, whether or not
+//! that voter has purged the key (`Execution::prepare_new_key`).
 //!
 //! # Limitations
-//! - Values are not dropped while a member is away, until it is back or past the `backlog`. The member may have removed
-//!   a TTL, and the values are then needed.
-//! - A node that has just joined a full copy may write an end marker for a key that others have just purged. That end
-//!   marker supersedes their later writes with lower stamps.
+//! - Purging waits for a member that is away, until it is back or is retired without a backlog (`backlog`). That member
+//!   may have removed a TTL, and the key's values are then needed.
+//! - A node that has just joined a full copy may write an end marker for a key that other members have just purged. If
+//!   they have written the key again with lower stamps, that end marker supersedes their writes.
 //!
 //! Sources: the same as for `stability`, and Redis for the semantics of TTLs.
 
@@ -91,15 +100,17 @@ pub(crate) use crate::protocol::store::claim::{ExpiryClaim, Purgeable};
 
 mod retraction;
 
-/// The grace period under memory pressure, when keeping keys for [`GRACE`] would stop writes. A key is still purged
-/// only after it has expired by every member's clock.
+/// The grace period is how long a key is kept after it has expired. This short one replaces [`GRACE`] under memory
+/// pressure, when keeping keys for that long would stop writes. A key is still purged only after it has expired by
+/// every member's clock.
 const GRACE_MIN: Duration = Duration::from_secs(1);
 
 /// From this percentage of the memory limit on, purging is *urgent*, and uses `GRACE_MIN`.
 const URGENT_PERCENT: usize = 50;
 
-/// The minimum time between a member's claims, unless purging is urgent or the claim must be retracted. Keys that
-/// expire meanwhile share the next claim.
+/// The minimum time between two claims of a member. Keys that expire meanwhile go into the next claim together. The
+/// pause does not apply if purging is urgent, or if the claim must be lowered because the clock was set back
+/// (`retraction`).
 const CLAIM_PAUSE: Duration = Duration::from_secs(4);
 
 /// The maximum size of an encoded claim: three vectors of some ten thousand origins. A member whose claim is larger
@@ -117,7 +128,8 @@ const SLICE_CELLS_MAX: usize = 4_096;
 /// About how many bytes of key names are journaled at once.
 const SLICE_BYTES_MAX: usize = 1 << 20;
 
-/// The longest delay of an expiry event, so that many expirations share one wake-up.
+/// The shortest wait for the next expiry event, so that one wake-up handles many expirations. An event is late by at
+/// most this.
 const EVENT_DELAY: Duration = Duration::from_millis(50);
 
 /// The pause between two slices of purging, in which the node serves clients and peers.
@@ -141,7 +153,7 @@ pub(crate) struct Expiry {
     claim_stamp: Option<Stamp>,
     /// When this process last published a claim.
     published_at: Option<Time>,
-    /// Each member's latest claim that all members hold.
+    /// For each member, its latest claim whose cell is stable, with that cell's stamp.
     stable_claims: BTreeMap<NodeId, (Stamp, ExpiryClaim)>,
     /// The purge in progress, which continues at the next wake-up.
     purge_cursor: Option<PurgeCursor>,
@@ -162,8 +174,8 @@ impl Expiry {
     /// Restores the expiry state from the store when a shard starts.
     ///
     /// A directory that was restored from a backup has only other members' claims. Those members may already recreate
-    /// expired keys without an effective end marker, so this node must drop the expired cells by itself. It therefore
-    /// adopts the furthest of their claims, as after a join.
+    /// expired keys with a blank end marker or none, and expect every node to drop the old cells by itself. So this
+    /// node adopts the claim that is furthest ahead, as after a join. It skips claims that list dots which it lacks.
     pub(crate) fn recover(state: &Replicated) -> Self {
         let claims = state.store().claims();
         if let Some((_, stamp, _, claim)) =
@@ -186,8 +198,8 @@ impl Expiry {
         self.next_check = self.next_check.map(|_| now);
     }
 
-    /// After a start or a join, tells the store again which keys this node has declared agreed. Does nothing during a
-    /// resync.
+    /// After a start or a join, tells the store again which keys are in this node's `agreed`, so that they get blank
+    /// end markers. Does nothing during a resync.
     pub(crate) fn restore_agreed(&self, state: &mut Replicated) {
         if state.may(Duty::Upkeep) {
             state.store_mut().set_agreed_purgeable(self.own_claim.agreed.clone());
@@ -214,7 +226,8 @@ impl Expiry {
                 output.events.push(Event::Changed { key, change: Change::EXPIRED });
             }
         }
-        // A full slice resumes at the next slot, because very many keys may share one expiry time.
+        // If the limit cut the list short, resume right after its last key and not at the next millisecond, because
+        // more keys may have the same expiry time.
         self.event_cursor = match expired.get(SLICE_KEYS_MAX - 1) {
             Some((deadline, slot)) => (*deadline, Slot(slot.0.saturating_add(1))),
             None => (wall.0.saturating_add(1), Slot(0)),
@@ -232,8 +245,11 @@ impl Expiry {
         Some(left.clamp(EVENT_DELAY, CHECK_INTERVAL_MAX))
     }
 
-    /// Returns the time at which to evaluate a client request made at `wall`. The result is never before the time that
-    /// the claims have promised, unless the clock has been set back below that time.
+    /// Returns the time at which to evaluate a client request made at `wall`.
+    ///
+    /// The claims promise that requests are not evaluated before this node's `clock_floor`, or before the greatest
+    /// `purgeable` time of any member (`expiry_watermark`). So an earlier `wall` is raised to that time. It is never
+    /// raised beyond this node's clock, which may have been set back since the promise.
     pub(crate) fn evaluation_time(&self, state: &Replicated, wall: WallTime) -> WallTime {
         let promised = self.own_claim.clock_floor.max(state.store().expiry_watermark());
         wall.max(promised.min(state.wall()))
@@ -269,12 +285,14 @@ impl Expiry {
         }
     }
 
-    /// Whether the store still has keys that expired more than the grace period ago.
+    /// Whether the store still has keys that expired more than the grace period ago. Keys that expired more recently do
+    /// not count.
     pub(crate) fn has_expired_keys(&self, state: &Replicated) -> bool {
         state.store().first_deadline().is_some_and(|deadline| deadline <= self.grace_cutoff(state))
     }
 
-    /// Whether this node's claim is from an earlier incarnation, so that other members ignore it.
+    /// Whether this node published its claim in an earlier incarnation. Other members ignore such a claim, so it must
+    /// be published again.
     fn claim_is_stale(&self, state: &Replicated) -> bool {
         self.claim_stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
     }
@@ -314,11 +332,12 @@ impl Expiry {
     /// Returns every member's latest claim whose cell is among the `stable` dots. Returns `None` unless each member has
     /// such a claim from its current incarnation.
     ///
-    /// A dot is stable only if this node holds all that the members have reported. So this node also has every write
-    /// that a member held when it published such a claim.
+    /// Advancing `purgeable` needs every write that a member had when it published its claim. A stable claim guarantees
+    /// that, because a dot counts as stable only once this node has all the dots that the members have reported.
     ///
-    /// Until a member's newest claim is stable, its previous claim is used. Otherwise each new claim would hold up all
-    /// others until every member had it.
+    /// A member's new claim overwrites its previous one in the store, and is not stable at first. `stable_claims` keeps
+    /// the previous one for that time. Otherwise each new claim would stop all progress until every member had received
+    /// it.
     pub(crate) fn member_claims(
         &mut self,
         state: &Replicated,
@@ -330,7 +349,7 @@ impl Expiry {
             if stable.contains(dot) {
                 stable_claims.insert(node, (stamp, claim));
             } else if stable_claims.get(&node).is_some_and(|(_, before)| !claim.covers(before)) {
-                // The member has lowered its claim, so the previous claim no longer holds.
+                // The new claim is lower than the previous one, which this node therefore must not rely on any more.
                 stable_claims.remove(&node);
             }
         }
@@ -388,8 +407,8 @@ impl Expiry {
         Some(purgeable)
     }
 
-    /// Returns the claim to publish now, if it brings the earliest expired key closer to being purged, or the current
-    /// one must be renewed.
+    /// Returns the claim to publish now, or `None`. A new claim is published only if it brings the earliest expired key
+    /// closer to being purged, if the clock was set back, or if the current claim is from an earlier incarnation.
     fn next_claim(
         &mut self,
         state: &mut Replicated,
@@ -404,7 +423,7 @@ impl Expiry {
         let others = roster.actives().filter(|(node, _)| *node != state.config().node);
         let are_all_linked =
             others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
-        // A peer that is receiving a full copy adopts this node's claim, so the claim must not change meanwhile.
+        // A peer that is receiving this node's full copy will adopt its claim, so the claim must not change meanwhile.
         if is_too_soon
             || !are_all_linked
             || roster.is_leaving()
@@ -432,8 +451,8 @@ impl Expiry {
         (is_useful || self.claim_is_stale(state)).then_some(claim)
     }
 
-    /// Whether `claim` takes the earliest expired key to another stage (held, purgeable, agreed) than the published
-    /// claim. A published claim from an earlier incarnation or epoch reaches no stage.
+    /// Whether `claim` and the published claim differ in which of their three parts include the earliest expired key. A
+    /// published claim from an earlier incarnation or epoch counts as including nothing.
     fn advances_purge(&self, state: &Replicated, claim: &ExpiryClaim) -> bool {
         let is_current = self.claim_stamp.is_some_and(|stamp| {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
@@ -460,7 +479,8 @@ impl Expiry {
         is_relied_on: bool,
     ) -> Option<ExpiryClaim> {
         let claims = state.store().claims().into_iter();
-        // A claim from an earlier incarnation of the source may list dots that were lost with that incarnation.
+        // Skip a claim that lists dots which this node lacks. The source may have published it in an earlier
+        // incarnation, and lost those dots since.
         let mut source_claims = claims.filter(|(node, .., claim)| {
             Some(*node) == source && state.vector().covers_across_folds(&claim.held)
         });
@@ -497,8 +517,8 @@ impl Expiry {
             let Some(key) = state.store().key_at(slot) else { continue };
             let Some(stamp) = state.store().purgeable(&key, &agreed) else { continue };
             let dots = state.store().dots_at(&key);
-            // An outgoing delta has yet to send some of the key's cells, and its receiver must get all of them. So
-            // leave the key for a later purge. The receiver purges it by itself.
+            // A delta to a peer has yet to send some of this key's cells, and the peer must get all of them. So leave
+            // the key for a later purge. The peer will purge it by itself.
             if gossip.has_unsent(&dots) {
                 continue;
             }
@@ -516,8 +536,8 @@ impl Expiry {
         }
     }
 
-    /// Whether the store may have keys that this node has declared purgeable. That rarely lasts more than a few
-    /// seconds. Every write checks it, so it must be cheap.
+    /// Whether the store may still have keys that this node has declared purgeable. That rarely lasts more than a few
+    /// seconds. This runs for every write, so it must be cheap.
     fn keeps_purgeable_keys(&self, state: &Replicated) -> bool {
         let until = self.own_claim.purgeable.until;
         until > WallTime(0)
@@ -525,7 +545,8 @@ impl Expiry {
             && state.may(Duty::Upkeep)
     }
 
-    /// Drops the remaining cells of a purgeable key, before a write to it is merged.
+    /// Prepares for merging a write to `key`. If this node has declared the key purgeable, drops the key's old cells,
+    /// because the write may come without an end marker that supersedes them.
     pub(crate) fn clear(
         &mut self,
         state: &mut Replicated,
@@ -538,7 +559,8 @@ impl Expiry {
         }
         let purgeable = &self.own_claim.purgeable;
         let Some(stamp) = state.store().purgeable(key, purgeable) else { return };
-        // A peer that has received part of the key would never get the rest, so abort its delta.
+        // A delta may have yet to send some of the cells that are dropped here. Its receiver would never get them, so
+        // abort that delta.
         let given_up = gossip.abort_deltas_with_unsent(&state.store().dots_at(key));
         state.counters_mut().deltas_given_up += given_up;
         self.purge(state, vec![(key.clone(), stamp)], output);
@@ -560,10 +582,10 @@ impl Expiry {
         }
     }
 
-    /// Begins an expiry step, if one is due: emits expiry events, and continues a purge in progress.
+    /// Runs the first half of the periodic check, if it is due: emits expiry events, and continues a purge in progress.
     ///
-    /// Returns `None` if the step is complete. Otherwise the caller must go on with `advance`, and the value says
-    /// whether there are expired keys.
+    /// Returns `None` if there is nothing more to do. Otherwise the caller must run the second half, `advance`, and
+    /// pass it the returned value: whether there are keys past their grace period.
     pub(crate) fn begin_step(
         &mut self,
         state: &mut Replicated,
@@ -588,8 +610,8 @@ impl Expiry {
         self.awaits_reports(state).then(|| self.has_expired_keys(state))
     }
 
-    /// Whether expired keys, or a claim that must be renewed, are waiting for the members to report their vectors
-    /// (`stability`).
+    /// Whether this node needs the members to report their version vectors, from which it computes the stable dots
+    /// (`stability`). It does while it has expired keys to purge, or a claim to republish or lower.
     pub(crate) fn awaits_reports(&self, state: &Replicated) -> bool {
         self.has_expired_keys(state) || self.claim_is_stale(state) || self.claim_is_ahead(state)
     }
@@ -626,7 +648,7 @@ impl Expiry {
 /// Each member's claim, with its stamp.
 type MemberClaims = [(NodeId, Stamp, ExpiryClaim)];
 
-/// The state of the links, the members and the log that expiry reads.
+/// What expiry needs to know of the links, the members and the log.
 #[derive(Clone, Copy)]
 pub(crate) struct ClusterView<'a> {
     pub(crate) gossip: &'a Gossip,
@@ -648,7 +670,8 @@ pub(crate) struct LogView {
 }
 
 /// Returns a time that every future log entry treats as past. That is the log's time `wall`, rounded down to a bucket
-/// of the TTL index. A node that does not follow the log takes the latest purgeable time of the `voters` instead.
+/// boundary of the TTL index. A node that does not follow the log does not know that time. It takes the latest
+/// `purgeable` time in the claims of the `voters`, which have applied this bound themselves.
 fn log_time_bound(claims: &MemberClaims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
     let voter_claims = claims.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(

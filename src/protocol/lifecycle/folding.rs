@@ -1,30 +1,33 @@
 //! Folding: drops finished origins and past members, so that state stays proportional to live data and live members.
 //!
 //! Every start of a node adds an origin to all version vectors. An origin is *finished* once no member writes under it.
-//! A fold replaces the finished origins in the vectors by one dot, its *marker*. In eventual mode it also merges their
-//! cells: their shares of a counter, the *counts*, become one sum, and their adds of one set member become one add. The
-//! fold's *floor* is a Lamport counter that all later writes exceed. A write is *stable* once every member holds it
-//! (`stability`).
+//! A fold removes the finished origins from the vectors, and puts one dot in their place, its *marker*.
+//!
+//! In eventual mode a fold also merges the cells of those origins. Suppose that node A has added 5 to a counter under
+//! its first origin, and 2 under its second, and now runs under a third. The fold replaces the counts 5 and 2 by their
+//! sum. Likewise, several adds of one set member become one add. Each replica computes these cells itself.
 //!
 //! # The invariant
-//! Replicas exchange writes only while they have the same marker. All replicas with one marker had the same cells of
-//! the dropped origins, and no write below the floor was in flight. So they derive the same cells from the fold, and
-//! none of them merges a write a second time.
+//! Replicas exchange writes only while they have the same marker. When they applied that fold, they all had the same
+//! cells of the dropped origins. No write below the fold's *floor* was in flight; the floor is a Lamport counter that
+//! all later writes exceed. So all replicas compute the same merged cells, and none of them merges a write a second
+//! time.
 //!
 //! # Steps
-//! The active member with the lowest id leads, once no absent member has a `backlog`. Each step waits until the
-//! previous one is stable.
-//! 1. The leader picks the finished origins. Once all members hold their dots, any later removal from a set has seen
-//!    all adds by those origins, so the adds can be merged.
-//! 2. It writes an announcement, whose Lamport counter is the floor. Once all members hold that, they write above the
-//!    floor.
-//! 3. It writes the fold record, which lists the dropped dots and the *cut*: the dots that it holds of all other
-//!    origins.
-//! 4. It applies the fold and sends every peer a handshake. A member applies the fold when a handshake shows the
-//!    marker.
+//! The active member with the lowest id leads the fold, once no absent member has a `backlog`. After each step, the
+//! leader waits until the dots of that step are *stable*: every member has them durably (`stability`).
+//! 1. The leader picks the finished origins. Once all members have their dots, a member that removes an element from a
+//!    set has seen every add of it by those origins. No later removal needs to tell those adds apart, so they can be
+//!    merged.
+//! 2. The leader writes an empty cell, the announcement. Its Lamport counter becomes the floor, because a member that
+//!    has received it stamps its own writes with higher counters.
+//! 3. The leader writes the fold record. That lists the dots of the dropped origins, and the *cut*: the dots that the
+//!    leader has of all other origins.
+//! 4. The leader applies the fold, and sends every peer a handshake. A member applies the fold when it gets a handshake
+//!    with the new marker.
 //!
-//! A member that has missed a fold, or holds writes that the record does not account for, must `join` a full copy. A
-//! crash of the leader before step 4 leaves only a cell that the next fold removes.
+//! A member that has missed a fold, or has writes that the record does not account for (see `can_apply`), must `join` a
+//! full copy. If the leader crashes before step 4, it leaves only a cell that the next fold removes.
 //!
 //! Source: the pruning of removed nodes in Apache Pekko's Distributed Data.
 
@@ -46,22 +49,23 @@ use crate::protocol::store::claim::CLAIMS_KEY;
 /// How often a server checks for origins to fold.
 pub(crate) const FOLD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How many times per interval the leader polls for stability reports during a fold.
+/// During a fold, the leader checks this many times per `Folding::interval` whether the last step has become stable.
 const POLLS: u32 = 40;
-/// How many times per interval the leader checks whether it can resume a paused fold.
+/// While a fold is paused, the leader checks this many times per `Folding::interval` whether it can resume.
 const PAUSED_POLLS: u32 = 10;
 
-/// A node without other members does its first fold at this many finished origins. Each start adds one.
+/// A node without other members does its first fold only when this many origins are finished. Each start adds one.
 const ALONE_ORIGINS_MIN: usize = 8;
 
-/// The smaller side of a split folds only at this many finished origins. By then the other side is assumed to be gone.
+/// A node that may be on the smaller side of a network partition (`Roster::may_be_minority`) folds only when this many
+/// origins are finished. By then the larger side is assumed to be gone for good.
 const MINORITY_ORIGINS_MIN: usize = 500;
 
-/// A fold that drops more origins than this triggers another fold. The next record is shorter, because it lists the
-/// origins of earlier folds only by short hashes.
+/// A fold record lists the origins that it drops in full, and those of earlier folds only by short hashes. So if a fold
+/// drops more origins than this, the leader folds once more, to replace the long record by a shorter one.
 const RECORD_ORIGINS_MAX: usize = 64;
 
-/// How many keys are pruned in one wake-up, and the pause before the next.
+/// How many keys `prune` visits in one wake-up, and the pause before the next.
 const PRUNED_MAX: usize = 1_024;
 const PRUNE_PAUSE: Duration = Duration::from_millis(4);
 
@@ -82,9 +86,9 @@ pub(crate) struct Folding {
 /// A fold that this node leads.
 #[derive(Debug)]
 struct Attempt {
-    /// This node's origin, epoch and marker at the start. The attempt is cancelled if any of them changes.
+    /// This node's origin, epoch and marker when the attempt began. The attempt is cancelled if any of them changes.
     basis: (Origin, Epoch, Option<Dot>),
-    /// The held dots of the origins to drop.
+    /// The origins to drop, with the dots that this node has of them.
     dropped: VersionVector,
     /// The dots that must be stable before the next step.
     awaited: VersionVector,
@@ -94,10 +98,11 @@ struct Attempt {
 /// The last step that the leader has taken.
 #[derive(Debug)]
 enum Stage {
+    /// It has picked the origins to drop.
     Picked,
-    /// Holds the announcement's stamp.
+    /// It has written the announcement, with this stamp.
     Announced(Stamp),
-    /// Holds the new marker.
+    /// It has written the fold record, with this marker.
     Recorded(Dot),
 }
 
@@ -126,7 +131,7 @@ impl Folding {
         self.next_check.into_iter().chain(self.pruning.map(|(at, _)| at)).min()
     }
 
-    /// Whether a check is due. If so, schedules the next one.
+    /// Returns whether a check is due, in which the leader begins or advances a fold. If so, schedules the next one.
     pub(crate) fn begin_step(&mut self, now: Time) -> bool {
         let is_due = self.next_check.is_some_and(|at| at <= now);
         if is_due {
@@ -139,8 +144,8 @@ impl Folding {
         self.attempt = None;
     }
 
-    /// Pauses the fold while this node cannot lead. The fold resumes later; if it started over, a member that restarts
-    /// often would prevent every fold.
+    /// Pauses the fold while this node cannot lead, for example because a member is down. The fold keeps its progress.
+    /// If it had to start over, a member that restarts often would prevent every fold.
     pub(crate) fn pause(&mut self, now: Time) {
         if self.attempt.is_some() {
             self.next_check = self.interval.map(|interval| now + interval / PAUSED_POLLS);
@@ -167,15 +172,16 @@ impl Folding {
                 (_, true) => ALONE_ORIGINS_MIN,
                 _ => 1,
             };
-            // The last fold must be repeated if its record is long, or if it merged no cells because of strong mode and
-            // the cluster is in eventual mode again.
+            // The last fold must be repeated in two cases. Its record is long (see `RECORD_ORIGINS_MAX`). Or it was
+            // made in strong mode, where a fold merges no cells, and the cluster is now in eventual mode.
             let must_repeat = state.fold().is_some_and(|last| {
                 last.parameters.dropped.len() > RECORD_ORIGINS_MAX
                     || !last.merges_cells() && !state.epoch().is_strong()
             });
-            // Also fold after a retirement. `may_be_minority` counts the members that were retired since the last fold.
-            // Without a fold in between, members that are retired one by one would finally outnumber the active ones,
-            // and look like the larger side of a split.
+            // Also fold after each retirement, because `may_be_minority` counts the members that were retired since the
+            // last fold. Suppose that a cluster of 3 replaces one machine per month. Without folds it would soon have
+            // more recently retired members than active ones, and would take itself for the smaller side of a network
+            // partition.
             let is_due = must_repeat || !roster.recently_retired(state.vector().floor()).is_empty();
             let (awaited, stage) = (dropped.clone(), Stage::Picked);
             self.attempt = (dropped.len() >= origins_min || is_due && !is_minority)
@@ -187,7 +193,8 @@ impl Folding {
         self.attempt.is_some()
     }
 
-    /// Returns the next step, once `stable` covers the previous one.
+    /// Returns the leader's next action. That is to wait until `stable`, the dots that all members have durably,
+    /// includes those of the previous step.
     pub(crate) fn advance(
         &mut self,
         state: &mut Replicated,
@@ -213,8 +220,9 @@ impl Folding {
                 let retained = roster.retained(&log_dependencies.voters);
                 let parameters = fold_parameters(state, marker, dropped, &retained);
                 attempt.stage = Stage::Recorded(marker);
-                // The field is the leader's id and a byte that alternates with the fold's number. So this record
-                // overwrites neither that of the current fold nor one that another leader may have applied.
+                // Choose a field that overwrites no record which is still needed. It begins with this node's id, which
+                // protects a record that another leader may have applied. Its last byte alternates between 0 and 1,
+                // which protects this node's own record of the current fold.
                 let field =
                     [&state.config().node.to_bytes()[..], &[parameters.number as u8 % 2]].concat();
                 Step::Write(fold_cell(state, &field, Fold::encode(&parameters, state.fold())))
@@ -227,8 +235,8 @@ impl Folding {
         }
     }
 
-    /// Records that the cell of [`Step::Write`] was written with `stamp`. The next step waits until all members hold
-    /// it.
+    /// Records that the cell of [`Step::Write`] was written with `stamp`. The next step waits until all dots that this
+    /// node has now are stable, including that cell's.
     pub(crate) fn record_written(&mut self, state: &Replicated, stamp: Stamp) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.awaited.clone_from(state.vector());
@@ -242,8 +250,8 @@ impl Folding {
         self.pruning = Some(self.pruning.map_or((now, 0), |(at, _)| (at, 0)));
     }
 
-    /// Prunes the next batch of keys, if one is due: removes the dropped origins from the dots that their cells list as
-    /// seen.
+    /// Prunes the next keys, if that is due. Each cell lists the dots that its writer had seen, and pruning removes
+    /// from those lists the origins that the current fold has dropped.
     pub(crate) fn prune(&mut self, state: &mut Replicated, now: Time) {
         let Some((_, from)) = self.pruning.take_if(|(at, _)| *at <= now) else { return };
         let Some(fold) = state.fold().cloned() else { return };
@@ -257,8 +265,9 @@ impl Folding {
 pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
     let (held, parameters) = (state.vector(), &fold.parameters);
     let holds_same_dots = |(origin, dots)| held.origin(origin) == Some(dots);
-    // A cell that the record does not account for can change the sums: a write below the floor may supersede some of
-    // the counts to be merged, and a reapplied orphan may itself be such a count.
+    // This replica may have cells that the leader lacked when it wrote the record. Two kinds would give different sums
+    // here. A write at or below the floor may supersede some of the counts to be merged. And a live cell whose field
+    // names a dropped origin may itself be such a count; it can be an orphan that was applied again.
     let interferes = |(stamp, cell): (Stamp, CellWrite)| {
         let owner = role::owner(&cell.key, &cell.field).filter(|_| cell.content.value().is_some());
         !cell.key.is_reserved()
@@ -274,7 +283,8 @@ pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
         && !(fold.merges_cells() && state.store().cells_among(&unrecorded).any(interferes))
 }
 
-/// Returns the held dots of the origins that no member writes under any more.
+/// Returns the origins that no member writes under any more, with the dots that this node has of them. The origins of
+/// the retired members that the roster keeps do not count as finished (see `roster::past`).
 fn finished_origins(
     state: &Replicated,
     roster: &Roster,
@@ -289,7 +299,8 @@ fn finished_origins(
     finished
 }
 
-/// Builds the content of a fold record. It keeps the roster entries and expiry claims of the members in `retained`.
+/// Builds the content of a fold record. The members in `retained` keep their roster entries and their expiry claims
+/// (see `expiry`). The fold removes those of all other members.
 fn fold_parameters(
     state: &Replicated,
     marker: Dot,

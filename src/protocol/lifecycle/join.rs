@@ -1,19 +1,25 @@
 //! Joins this replica's data with a peer's full copy, by causal context.
 //!
-//! Gossip spreads a delete only while its tombstone exists. If one side has collected tombstones that the other never
-//! got, an ordinary merge would revive the deleted keys. So a join compares each cell with the other side's *causal
-//! context*, all the dots that it has seen:
+//! Gossip spreads a delete only while its tombstone exists. Suppose that node A deletes a key and collects the
+//! tombstone while node B is away. B still has the key, and an ordinary merge would bring it back to A. So a join
+//! compares each cell with the other side's *causal context*, the set of all dots that this side has ever seen:
 //!
-//! - A cell that the other side has seen and no longer holds was deleted there, and is removed.
-//! - Every other cell keeps its dot and stamp, and merges as usual. `disposition` lists the exceptions, which become
-//!   orphans.
+//! - If the other side has seen the cell's dot but no longer stores the cell, the cell was deleted there. The join
+//!   removes it. This works in both directions, so "this replica's deletes" are the peer's cells that it has seen and
+//!   no longer stores.
+//! - Every other cell keeps its dot and stamp, and merges as usual. The module `disposition` lists the exceptions,
+//!   which become orphans.
 //!
-//! The replica also adopts the peer's fold. `FullCopy` gathers the peer's cells, and `plan` computes a [`Plan`]. The
-//! shard applies that in one step, so an interrupted join changes nothing, and a repeated join is idempotent. The
-//! exception is a replica that began without data, which merges new cells as they arrive (`Streamed`).
+//! The replica also adopts the peer's fold. A fold has a *record*, a replicated cell that lists the dropped origins,
+//! and a *marker*, a dot that stands for those origins in version vectors (`model::fold`).
 //!
-//! A *count* is the cell with one origin's share of a counter. A cell is *shared* if both sides hold the same version
-//! of it. A *reserved* key holds the cluster's own data, such as the roster.
+//! `FullCopy` gathers the peer's cells, and `plan` computes a [`Plan`]. The shard applies the plan in one step, so an
+//! interrupted join changes nothing, and a repeated join is idempotent. The exception is a replica that began without
+//! data, which merges new cells as they arrive (`Streamed`).
+//!
+//! A cell is *shared* if both sides store the same version of it. A *reserved* key stores the cluster's own data, such
+//! as the roster. A *count* is the cell with the total of one origin's increments of a counter, and each further
+//! increment overwrites it.
 //!
 //! Sources: Almeida, Shoker and Baquero 2018, "Delta State Replicated Data Types"; Gonçalves et al. 2017, "DottedDB".
 
@@ -36,13 +42,13 @@ use crate::protocol::store::claim::{CLAIMS_KEY, ExpiryClaim, Purgeable};
 use crate::protocol::wire::ledger::Ledger;
 use disposition::{CellDisposition, Sides, is_live_count};
 
-/// Which new cells of client keys are merged as they arrive. The others are buffered and journaled in one step, which
-/// doubles their memory.
+/// Which of the peer's cells are merged as soon as they arrive. Only cells of client keys that this replica has not
+/// seen qualify. All other cells that it lacks are buffered and then journaled in one step, which doubles their memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Streamed {
     #[default]
     Nothing,
-    /// Only the cells of keys that an earlier, interrupted copy did not deliver.
+    /// Only the cells of keys that the store does not have yet. It is used after an earlier copy was interrupted.
     NewKeys,
     All,
 }
@@ -53,9 +59,9 @@ pub(crate) struct FullCopy {
     streamed: Streamed,
     /// The dots of the received cells that this replica holds too.
     shared: VersionVector,
-    /// The live counts among the shared cells. If a client increments such a counter here before the join, the store no
-    /// longer has the shared version. The plan then needs this one to see that the peer still has the count, and has
-    /// not deleted it.
+    /// The shared cells that are live counts. A client may increment such a counter here before the join, which
+    /// overwrites the shared version in the store. Without this copy of that version, the plan could not tell that the
+    /// peer still has the count, and might conclude that the peer has deleted it.
     shared_counts: Vec<Stamped>,
     /// The received cells that this replica does not hold.
     cells: BTreeMap<Key, Vec<Stamped>>,
@@ -66,26 +72,28 @@ pub(crate) struct FullCopy {
 /// How far this replica's own state can be relied on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trust<'a> {
-    /// Whether the replica may lack cells that its vector lists. Its causal context then deletes nothing.
+    /// Whether the replica may have lost cells that its vector lists. A missing cell then does not prove a delete, so
+    /// the join keeps the peer's version of it.
     pub(crate) is_damaged: bool,
     /// Whether the replica has only ever run alone, so that no other node had the cells that it has deleted and
     /// collected.
     pub(crate) never_had_peer: bool,
-    /// The ledger, if a mode switch has left this replica out. Its causal context then deletes nothing: other members
-    /// would have to join its copy to learn of such a delete, and voters cannot join a copy. `disposition` turns these
-    /// deletes into new tombstones or orphans instead.
+    /// The ledger, if a switch to strong mode has left this replica out. The join then removes no peer's cell merely
+    /// because this replica has seen it and lacks it. The other members could learn of such a delete only by joining
+    /// this replica's copy, which voters cannot do. `disposition` turns each such delete into a new tombstone or an
+    /// orphan instead.
     pub(crate) left_out: Option<&'a Ledger>,
 }
 
 /// The changes that a join makes.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    /// The cells to remove, by key.
+    /// The dots of the cells to remove, by key.
     pub(crate) removed: Vec<(Key, VersionVector)>,
     /// The cells to merge after the removals: the peer's cells, and new tombstones for some of them.
     pub(crate) to_merge: Vec<Stamped>,
     pub(crate) orphans: Vec<Stamped>,
-    /// The cells of client keys that are kept although the peer has not seen them.
+    /// The dots of this replica's cells of client keys that the peer has not seen, and that stay in the store.
     pub(crate) kept: VersionVector,
     /// The replica's new version vector.
     pub(crate) vector: VersionVector,
@@ -99,7 +107,8 @@ pub(crate) struct Plan {
 /// Why a copy cannot be joined now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum JoinBlocker {
-    /// The copy lacks the record of its fold, or data that this replica depends on.
+    /// The copy lacks the record of the peer's fold, or data that this replica needs from it, such as the base of a
+    /// mode switch.
     Incomplete,
     /// This replica has cells of an origin that the peer's fold has dropped. Members below wire level 23 would reject
     /// those cells.
@@ -123,12 +132,12 @@ struct Join<'a> {
     copy: &'a FullCopy,
     /// This replica's fold, if the peer has not applied it.
     unshared_fold: Option<&'a Fold>,
-    /// Whether there is no peer, so that the cluster's data is unknown.
+    /// Whether the replica continues with its own data and has no peer's copy, so that the cluster's data is unknown.
     has_no_peer: bool,
     /// Whether the peer has collected or folded deletes that this replica has not seen.
     has_unseen_deletes: bool,
-    /// The expired keys that the peer has declared purgeable. It drops their old cells as soon as they are written
-    /// again.
+    /// The expired keys that the peer has declared purgeable (`store::claim`). The peer drops such a key's old cells as
+    /// soon as a new write to the key reaches it.
     purgeable: Purgeable,
 }
 
@@ -190,7 +199,7 @@ impl FullCopy {
         reserved.filter_map(|(.., cell)| declared_level(cell)).max().unwrap_or_default()
     }
 
-    /// Returns a member's expiry claim, as the copy has it.
+    /// Returns the expiry claim that `node` has published, in the version that the peer has.
     fn claim(&self, state: &Replicated, node: NodeId) -> Option<ExpiryClaim> {
         let own = state.store().cells_of(CLAIMS_KEY);
         let shared = own.iter().filter(|(_, dot, _)| self.shared.contains(*dot));
@@ -221,10 +230,12 @@ fn holds_version(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
     })
 }
 
-/// Whether this replica has seen every dot that a peer has collected or folded.
+/// Whether this replica, with the context `ours`, has seen every dot in a peer's `horizon` and every dot that the
+/// peer's `fold` has dropped. If so, it has missed none of the deletes whose tombstones the peer no longer has.
 fn has_seen_collected(ours: Context<'_>, horizon: &VersionVector, fold: Option<&Fold>) -> bool {
     let Some(Fold { parameters, .. }) = fold else { return ours.covers(horizon) };
     let mut collected = horizon.clone();
+    // The fold's marker is not the dot of a write, so it is checked separately.
     collected.forget(parameters.marker.origin);
     // This replica has seen the folded dots if it has applied the fold, or has the previous fold and the dropped dots.
     ours.covers(&collected)
@@ -251,15 +262,15 @@ pub(crate) fn plan(
     let theirs = Context { vector, fold: fold.as_ref() };
     let unshared_fold = state.fold().filter(|own| !theirs.has_applied(own.parameters.marker));
     let purgeable = copy.claim(state, node).unwrap_or_default().purgeable;
-    // Gather the keys on which the two sides differ, each with the cells that only the peer has. Those include the
-    // shared counts that have been replaced here since they arrived.
+    // Gather the keys on which the two sides differ, each with the cells that only the peer has. A count that was
+    // shared when it arrived may have been overwritten here since. Only the peer has that version now.
     let mut cells = std::mem::take(&mut copy.cells);
     let is_replaced = |(_, dot, _): &Stamped| state.store().stamp(*dot).is_none();
     for (stamp, dot, count) in copy.shared_counts.drain(..).filter(is_replaced) {
         cells.entry(count.key.clone()).or_default().push((stamp, dot, count));
     }
-    // Add the keys with a cell that only this replica has. Given an empty vector, `folded_dots` covers all stored
-    // cells.
+    // Add the keys with a cell that only this replica has. `folded_dots` returns the dots of the stored origins that a
+    // vector lacks, so with an empty vector it includes every stored cell.
     let unshared = state.store().folded_dots(&empty).without(&copy.shared);
     for (_, cell) in state.store().cells_among(&unshared) {
         cells.entry(cell.key).or_default();
@@ -291,7 +302,7 @@ impl Join<'_> {
         !self.trust.is_damaged && self.trust.left_out.is_none()
     }
 
-    /// Creates a backdated tombstone for each cell, which deletes only that cell.
+    /// Creates a tombstone for each of these cells. Its stamp is just above the cell's, so it deletes no later write.
     fn backdated_tombstones(&self, mut deleted: Vec<Stamped>) -> Vec<Stamped> {
         deleted.sort_unstable_by_key(|(_, dot, _)| *dot);
         let tombstone = |(stamp, victim, mut cell): Stamped| {
@@ -315,15 +326,16 @@ impl Join<'_> {
             self.state.store().cells_of(&key).into_iter().partition(is_shared);
         let sides = Sides::new(self, &key, shared, only_ours, only_theirs);
         let (dispositions, mut removed) = (sides.dispositions(), VersionVector::default());
-        // If a cell is an orphan or redundant, the key takes the peer's content, so this replica's deletes do not
-        // apply.
+        // If one of this replica's cells or deletes becomes an orphan or is redundant, the key takes the peer's
+        // content. This replica's deletes must then not remove any of the peer's cells.
         let is_contested = dispositions.iter().any(|(_, disposition)| {
             !matches!(
                 disposition,
                 CellDisposition::Keep | CellDisposition::Remove | CellDisposition::NeedsTombstone
             )
         });
-        // Nor do they apply to a reserved key if this replica's own fold may have removed its cells.
+        // The same holds for a reserved key if this replica has a fold that the peer lacks. A missing cell may then
+        // have been removed by that fold, and not by a delete.
         let applies_deletes = self.trusts_own_deletes()
             && !is_contested
             && (self.unshared_fold.is_none() || !key.is_reserved());
@@ -351,8 +363,8 @@ impl Join<'_> {
         deleted
     }
 
-    /// Plans the cells of a key that only the peer has. `applies_deletes` says whether this replica's deletes apply to
-    /// them. Returns the dots of the cells that stay tombstones here.
+    /// Plans the cells of a key that only the peer has. With `applies_deletes`, a cell that this replica has deleted is
+    /// not merged. Returns the dots of the cells whose value was cleared here, and which stay as tombstones.
     fn plan_their_cells(
         &self,
         sides: &Sides<'_>,
@@ -362,9 +374,8 @@ impl Join<'_> {
         let mut emptied = BTreeSet::new();
         for (stamp, dot, cell) in &sides.only_theirs {
             let own = self.state.store().cell(*dot);
-            // An end marker, which records that the key has expired, may have cleared the cell's value here without the
-            // peer's knowledge. That leaves a tombstone with the same dot and stamp, and the peer's value must not come
-            // back.
+            // When a key has expired, an end marker (`store::ends`) clears the values of its cells. Each remains as a
+            // tombstone with the same dot and stamp. If the peer still has the value, that value must not come back.
             if applies_deletes
                 && own.as_ref().is_some_and(|(own_stamp, own_cell)| {
                     own_stamp == stamp && own_cell.content == Content::Tombstone
@@ -372,14 +383,17 @@ impl Join<'_> {
             {
                 emptied.insert(*dot);
             } else if applies_deletes && sides.has_deleted_part(*stamp, *dot, cell) {
+                // The peer's count has new increments, but also some that this replica has deleted. They cannot be told
+                // apart, so an operator has to decide.
                 plan.orphans.push((*stamp, *dot, cell.clone()));
             } else if !applies_deletes
                 || own.is_some()
                 || !self.state.context().contains(*dot)
                 || sides.may_be_folded(cell)
             {
-                // No delete here applies to the cell: deletes do not apply to this key, or the cell is still stored,
-                // was never seen, or may only have been folded.
+                // This replica has not deleted the cell, or its deletes do not apply. It has not deleted a cell whose
+                // dot it still stores, one that it has never seen, or one that its own fold may have merged into
+                // another.
                 plan.to_merge.push((*stamp, *dot, cell.clone()));
             }
         }
@@ -396,13 +410,15 @@ impl Join<'_> {
         let Self { state, trust, theirs, unshared_fold, .. } = self;
         let mut ours = self.own_dots(their_origins, plan);
         let mut new_horizon = state.horizon().clone();
-        // Keeping the horizon spreads the deletes whose tombstones were collected here, because a member that lacks the
-        // horizon must join this replica's data. A left-out replica relies on that in eventual mode, as its new
-        // tombstones cover only this peer's cells.
+        // Normally the replica keeps its horizon. A member that lacks those dots then has to join this replica's copy,
+        // and so learns of the deletes whose tombstones were collected here. A left-out replica needs that too, in
+        // eventual mode: it creates new tombstones only for this peer's cells, and other members may have other cells.
         //
-        // The horizon is dropped in three cases: a damaged replica's deletes are unreliable, those of a replica that
-        // never had a peer concern no other node, and a left-out replica's cannot spread if the members cannot join its
-        // data.
+        // The replica drops its horizon in three cases:
+        // - It is damaged, so a cell that it lacks may have been lost and not deleted.
+        // - It never had a peer, so no other node has the cells that it deleted.
+        // - It was left out, and the members cannot join its copy. That is so in strong mode, and if a strong epoch
+        //   began below wire level 24 (`legacy_epoch`, `merges_late_writes`).
         let members_cannot_join = |ledger: &Ledger| {
             ledger.mode() == Mode::Strong
                 || !ledger.merges_late_writes()
@@ -454,16 +470,17 @@ impl Join<'_> {
         let store = state.store();
         let mut ours = state.vector().clone();
         if trust.is_damaged {
-            // The vector may list cells that were lost. Keep only the dots of the cells that stay, and of the current
-            // origin.
+            // The vector may list cells that were lost. Keep only the dots of the cells that stay in the store, and all
+            // dots of this node's current origin.
             ours = plan.kept.clone();
             ours.merge(&self.copy.shared);
             let own = state.last_dot();
             (1..=own.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own }));
             store.reserved_dots().into_iter().for_each(|dot| _ = ours.insert(dot));
         } else if let Some(fold) = unshared_fold {
-            // The peer lacks this replica's fold, so the dropped origins return to the vector. The fold record has only
-            // their hashes, so an origin without a cell on either side cannot be recovered.
+            // The replica gives up its own fold, which the peer lacks, so the origins that this fold dropped must
+            // return to the vector. The fold record has only their hashes. An origin can therefore be restored only if
+            // one of the two sides has a cell that names it.
             let stored = store.folded_dots(&VersionVector::default());
             their_origins
                 .into_iter()
@@ -473,22 +490,23 @@ impl Join<'_> {
         ours
     }
 
-    /// Whether the peer has certainly seen no version of this local count. Returns false if in doubt. The count's
-    /// *owner* is the origin whose increments it holds.
+    /// Whether the peer has certainly seen no version of this local count, so that all its increments are new to the
+    /// peer. Returns false if in doubt. The count's *owner* is the origin that made the increments.
     fn is_new_count(&self, (stamp, dot, cell): &Stamped) -> bool {
         let Some(owner) = role::owner(&cell.key, &cell.field).filter(|_| !self.has_no_peer) else {
             return false;
         };
-        // Find the owner's last dot that the peer has seen. Ignore dots after this version, which a handshake may have
-        // brought the peer with a roster entry.
+        // Find the owner's last dot that the peer has seen. Ignore dots after this version of the count: a handshake
+        // may have brought the peer a later roster entry of the owner, without the writes before it.
         let seen_seq =
             self.theirs.last(owner, if dot.origin == owner { dot.seq } else { u64::MAX });
         if seen_seq == 0 || dot.origin != owner {
             return seen_seq == 0;
         }
-        // The count is new if it began at a higher Lamport counter than the dot `seen_seq` had. That counter may be
-        // unknown here. But each dot advances the counter by at least one, so any later dot of the owner gives an upper
-        // bound. For example, if dot 8 has the counter 20, then dot 5 had at most 17.
+        // The count is new if its first increment came after the dot `seen_seq`, that is, with a higher Lamport
+        // counter. The counter of that dot may be unknown here. But each dot advances the counter by at least one, so
+        // any later dot of the owner gives an upper bound. For example, if dot 8 has the counter 20, then dot 5 had at
+        // most 17.
         let store = self.state.store();
         let lamport_bound_at_seen = |(seq, lamport): (u64, Lamport)| {
             Some(lamport.0.saturating_sub(seq.checked_sub(seen_seq)?))
@@ -498,6 +516,8 @@ impl Join<'_> {
             .and_then(|seq| Some((seq, store.stamp(Dot { seq, ..*dot })?.lamport)));
         let known_versions =
             [next_stored, self.copy.latest.get(&owner).copied(), Some((dot.seq, stamp.lamport))];
+        // For a count, `floor` is the stamp of its first increment. A count with `is_first_count` has no earlier
+        // version.
         let count_start = role::floor(role::Role::Count, *stamp, &cell.content).lamport.0;
         role::is_first_count(&cell.content)
             || known_versions

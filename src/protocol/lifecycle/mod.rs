@@ -1,8 +1,9 @@
 //! The lifecycle of members and of data.
 //!
 //! - Members: `roster` lists them, and `startup` takes a new one to full membership.
-//! - Returning members: `backlog` keeps what they need for gossip. Past that, `rebuild` fetches a full copy, `join`
-//!   merges it, and `backdate` writes missed deletes again.
+//! - Returning members: `backlog` keeps the tombstones that they need to catch up by gossip. If those are gone,
+//!   `rebuild` fetches a full copy and `join` merges it. `backdate` writes the tombstones for deletes that must be
+//!   repeated with a past stamp.
 //! - Freeing memory: `stability` collects tombstones, `expiry` purges expired keys, `folding` drops finished origins,
 //!   `budget` and `eviction` evict keys, and `sweep` deletes flushed keys.
 //! - Backups: `restore` merges one into a running shard.

@@ -1,14 +1,17 @@
-//! Fetches a peer's full copy for a `join`, and drives the resync of a replica that cannot continue without a copy.
+//! Fetches a peer's full copy, which `join` then merges with the local data. That peer is the *source*. A replica needs
+//! such a copy in two situations.
 //!
-//! A replica that lacks a peer's horizon or fold requests a copy from that peer, its *source*. It keeps serving and
-//! gossiping with other peers, and abandons the attempt if the link closes.
+//! In the first, its data is sound, but rounds with one peer are not enough: the peer has collected tombstones that the
+//! replica never got, or has applied a fold that the replica cannot apply. The replica requests that peer's copy.
+//! Meanwhile it keeps serving and gossiping with other peers. It abandons the attempt if the link closes.
 //!
-//! A replica *resyncs* if its data must not be passed on: for example it is damaged, it missed a mode switch and cannot
-//! merge, or it has no data yet. An operator can also request a resync. The replica then sends no data until it has
-//! joined the copy of any peer. If its peers are all resyncing too, or no other member is left, it continues with its
-//! own data after [`LONELY_MAX`].
+//! In the second, it must *resync*, because its data must not be passed on. For example the data is damaged, the
+//! replica missed a mode switch and cannot merge its writes, or it has no data yet. An operator can also request a
+//! resync. The replica then sends no data until it has joined the copy of any peer. If its peers are all resyncing too,
+//! or no other member is left, it continues with its own data after [`LONELY_MAX`].
 //!
-//! `Distrust` is the reason for a resync, and `PATIENCE` is the timeout for a silent source.
+//! Two imported names need explaining: `Distrust` is the reason for a resync, and `PATIENCE` is the time after which a
+//! silent source is given up.
 
 use std::time::Duration;
 
@@ -27,15 +30,16 @@ use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::message::RoundId;
 use crate::protocol::wire::notice::Notice;
 
-/// The minimum time between two resyncs, two joins or two new incarnations. Two nodes started from copies of one
-/// directory would otherwise supersede each other in a tight loop.
+/// The minimum time between two resyncs of a replica. The same limit applies, separately, to its joins and to its new
+/// incarnations. Without it, two nodes that were started from copies of one directory would supersede each other in a
+/// tight loop.
 const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a resyncing node waits for a full copy while all of its peers are resyncing too, or no other member is
 /// left.
 pub const LONELY_MAX: Duration = Duration::from_secs(30);
 
-/// How often a node that waits for an upgrade fetches the copy again.
+/// How long a replica waits before it fetches the copy again, if the cluster's wire level was too low for the join.
 const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 
 /// A replica's state for fetching a full copy, with or without a resync.
@@ -49,13 +53,17 @@ pub(crate) struct Resync {
     source_last_seen: Time,
     /// The earliest time at which a copy may be requested.
     next_request_at: Time,
-    /// When the last resync, join and new incarnation began, for `RATE_LIMIT_PAUSE`.
+    /// When the last resync began, the last join was requested, and the last new incarnation began. See
+    /// `RATE_LIMIT_PAUSE`.
     began_at: Option<Time>,
     join_requested_at: Option<Time>,
     renewed_at: Option<Time>,
-    /// The sync token that reports when the last join's orphans are durable. Until then no peer may learn that this
-    /// node has seen their dots. A crash would undo the join, and make the orphans ordinary cells again. The next join
-    /// would find that the peer has seen their dots and lacks the cells, and would remove them as deleted.
+    /// Set while the orphans of the last join are not yet durable. The journal reports this token once they are.
+    ///
+    /// Until then this node sends no handshake, because that would tell the peers the orphans' dots. Suppose that peer
+    /// B learned them, and this node then crashed. The crash would undo the join, and make the orphans ordinary cells
+    /// again. The next join would find that B has seen their dots and lacks the cells, and would remove them as
+    /// deleted.
     awaited_sync_token: Option<u64>,
 }
 
@@ -64,7 +72,8 @@ pub(crate) struct Resync {
 pub(crate) struct ResyncState {
     /// Whether the replica may lack cells that its vector lists.
     pub(crate) is_damaged: bool,
-    /// Whether the replica has never had a peer, so that its collected deletes concern no other node.
+    /// Whether the replica has only ever run alone. No other node then had the cells that it has deleted, so it does
+    /// not matter that it has collected their tombstones.
     pub(crate) never_had_peer: bool,
     /// Whether the replica had no data, and now has part of a copy.
     pub(crate) is_partial: bool,
@@ -72,12 +81,12 @@ pub(crate) struct ResyncState {
     pub(crate) is_resumed: bool,
     /// The preferred source: the peer that revealed the need to resync.
     preferred: Option<NodeId>,
-    /// Since when the resync has had no source.
+    /// When the resync began, or last gave up a source.
     sourceless_since: Time,
 }
 
 impl ResyncState {
-    /// Creates the state of a resync that is due at a start. The arguments are the fields of the same names.
+    /// Creates the state of a resync that is due when the node starts. The arguments set the fields of the same names.
     pub(crate) fn at_start(is_resumed: bool, is_partial: bool) -> Self {
         Self { is_resumed, is_partial, ..Self::default() }
     }
@@ -93,7 +102,9 @@ impl Resync {
         self.running
     }
 
-    /// Whether clients should wait for the resync: the store is partial, or a copy is likely to come soon.
+    /// Whether a resync is running that clients should wait for. They should if the store has only part of a copy, or
+    /// if a copy is likely to come soon: the replica has a source, or has only briefly been without one and has a peer
+    /// that is not resyncing itself.
     pub(crate) fn expects_copy(&self, gossip: &Gossip, now: Time) -> bool {
         let peers = gossip.peers();
         let has_possible_source =
@@ -105,7 +116,7 @@ impl Resync {
         })
     }
 
-    /// Whether the resync has gone [`LONELY_MAX`] without a source.
+    /// Whether [`LONELY_MAX`] has passed since the resync began or last gave up a source.
     pub(crate) fn has_waited_enough(&self, now: Time) -> bool {
         self.running.is_some_and(|running| now.since(running.sourceless_since) >= LONELY_MAX)
     }
@@ -113,7 +124,8 @@ impl Resync {
     /// Whether a new incarnation may begin now. If so, starts the pause before the next one.
     pub(crate) fn may_renew_origin(&mut self, now: Time) -> bool {
         let may_renew_origin = pass_rate_limit(&mut self.renewed_at, now);
-        // A new incarnation interrupts a join, which may start again at once.
+        // A new incarnation closes all links for gossip, which interrupts any join. Let that join start again without
+        // waiting for its rate limit.
         self.join_requested_at.take_if(|_| may_renew_origin);
         may_renew_origin
     }
@@ -123,8 +135,8 @@ impl Resync {
         pass_rate_limit(&mut self.join_requested_at, now)
     }
 
-    /// Begins a resync, unless one is in progress or began very recently. Returns whether it did. A replica that was
-    /// left out of a switch is not rate-limited.
+    /// Begins a resync, unless one is in progress or began within `RATE_LIMIT_PAUSE`. Returns whether it did. That
+    /// pause does not apply to a replica that was left out of a mode switch.
     pub(crate) fn begin(&mut self, now: Time, why: Distrust, preferred: Option<NodeId>) -> bool {
         let begins = self.running.is_none()
             && (why == Distrust::LeftOut || pass_rate_limit(&mut self.began_at, now));
@@ -149,7 +161,8 @@ impl Resync {
         (self.copy, self.source_last_seen) = (None, now);
     }
 
-    /// Requests the source's copy, unless it is already arriving. A resync chooses a source first.
+    /// Requests the source's copy, unless one is already arriving. During a resync, first gives up a source that is
+    /// silent or can no longer supply a copy, and chooses one if there is none.
     pub(crate) fn fetch(
         &mut self,
         state: &mut Replicated,
@@ -176,7 +189,8 @@ impl Resync {
                 // `Refilling` reports that the resync continues with another peer.
                 output.events.push(Event::Refilling);
             }
-            // Wait for the preferred peer, because another peer may be as empty as this node.
+            // If the preferred peer is linked and not resyncing, choose no other for up to `PATIENCE`, even if it
+            // cannot supply a copy yet. Another peer may be as empty as this node.
             let is_awaited = |peer: &NodeId| {
                 now.since(running.sourceless_since) < PATIENCE
                     && gossip.peers().live(*peer).is_some_and(|it| !it.awaits_full_copy)
@@ -197,7 +211,8 @@ impl Resync {
         }
     }
 
-    /// Returns the copy that a chunk of `round` belongs to, or `None` while another round's copy is arriving.
+    /// Returns the `FullCopy` that gathers the chunks of `round`, and creates it for the first chunk. Returns `None`
+    /// while another round's copy is arriving.
     pub(crate) fn copy_for_round(
         &mut self,
         state: &Replicated,
@@ -208,8 +223,9 @@ impl Resync {
         self.copy.take_if(|(other, _)| !gossip.is_receiving(*other));
         self.source_last_seen = state.now();
         if self.copy.is_none() {
-            // A replica without data merges cells as they arrive, and reports that it is catching up until the copy is
-            // complete.
+            // A copy is normally buffered until the join. A resyncing replica without data instead merges the cells as
+            // they arrive (`Streamed`). Its store is then partial, so it reports that it is catching up until the copy
+            // is complete.
             let streamed = match self.running {
                 Some(_) if !state.store().has_data() => Streamed::All,
                 Some(running) if running.is_partial => Streamed::NewKeys,
@@ -232,8 +248,8 @@ impl Resync {
     }
 
     /// Plans a join with the copy of `peer`. If the copy is unusable, returns `None`, and postpones the join or gives
-    /// up this source. Without a `peer`, plans to end the resync with the local data. `left_out` is the ledger, if a
-    /// mode switch has left this replica out.
+    /// up this source. Without a `peer`, plans to end the resync with the local data. The caller passes the ledger as
+    /// `left_out` if a switch to strong mode went ahead without this replica, and otherwise `None`.
     pub(crate) fn plan(
         &mut self,
         state: &mut Replicated,
@@ -255,9 +271,13 @@ impl Resync {
             });
         };
         state.raise_level(peer.copy.level());
-        // A left-out member needs a peer that holds the switch's base, because only the base shows which of its writes
-        // the cluster had. Any other member needs a peer whose fold is not earlier than its own, unless the member is
-        // damaged or has never had a peer.
+        // Check whether the peer is too far behind to be joined.
+        //
+        // A replica that was left out needs a peer with all of the switch's base, the writes that the strong epoch
+        // began with. Only the base shows which of this replica's writes the cluster had.
+        //
+        // A join adopts the peer's fold, so any other replica needs a peer whose fold is not earlier than its own. A
+        // replica that is damaged or has never had a peer accepts any fold.
         let is_peer_behind = match left_out {
             Some(ledger) => ledger
                 .opened
@@ -290,7 +310,8 @@ impl Resync {
         None
     }
 
-    /// Requests no copy for `pause`, because the last one was unusable. Returns whether this is the first postponement.
+    /// Requests no copy for `pause`, because the last one was unusable. A resync also gives up its source. Returns
+    /// whether this is the first postponement since the last join or start.
     fn postpone(&mut self, gossip: &mut Gossip, now: Time, pause: Duration) -> bool {
         if let Some(running) = &mut self.running {
             running.preferred = None;
@@ -299,7 +320,7 @@ impl Resync {
         std::mem::replace(&mut self.next_request_at, now + pause) == Time::START
     }
 
-    /// Holds back handshakes until the journal is durable up to `token`.
+    /// Delays all handshakes until the journal is durable up to `token`; see `awaited_sync_token`.
     pub(crate) fn await_sync(&mut self, token: u64) {
         self.awaited_sync_token = Some(token);
     }
@@ -319,7 +340,8 @@ impl Resync {
         (self.running, self.copy, self.next_request_at) = (None, None, Time::START);
     }
 
-    /// Returns the time at which a resync stops waiting, if all other members have left or were retired.
+    /// If all other members have left or were retired, no copy will ever come. Returns the time at which the resync
+    /// then ends with the local data.
     pub(crate) fn sole_member_deadline(
         &self,
         state: &Replicated,
@@ -352,8 +374,8 @@ mod tests {
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
     use crate::protocol::shard::Shard;
 
-    /// A copy brings one key that the store has already, and one new key. If the store holds only part of an earlier
-    /// copy, the new key is merged at once. Otherwise both keys are buffered for the join.
+    /// A copy brings one key that the store has already, and one new key. If the store's data is part of an earlier,
+    /// interrupted copy, the new key is merged at once. Otherwise both keys are buffered for the join.
     #[test]
     fn after_an_interrupted_copy_only_known_keys_wait_for_the_join() {
         let mut shard =

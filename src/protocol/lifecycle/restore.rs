@@ -4,13 +4,14 @@
 //! A backup is the output of `Shard::export_head` and `Shard::export_cells`, from this cluster or another. It is read
 //! in *pieces*, each a list of records. Each of its cells has a stamp and a dot. A cell is skipped in these cases:
 //!
-//! - Its dot is held here, or was folded. The cell is then present, or was overwritten or deleted since.
-//! - A different key of the same name exists here (`is_same_key`).
-//! - It would overwrite or supersede a local cell with a greater stamp. Stamps of an unknown writer, as in another
-//!   cluster's backup, say nothing about order, so any local cell wins against them.
-//! - It holds increments of a counter that may be counted here already.
+//! - The cluster has seen that write: its dot is in this node's version vector, or was until a fold dropped its origin.
+//!   The cell is then present, or was overwritten or deleted since.
+//! - An unrelated key of the same name exists here, for example one of another type (`is_same_key`).
+//! - It would overwrite or supersede a local cell with a greater stamp. If its writer is unknown here, as in another
+//!   cluster's backup, its stamp says nothing about order, and any local cell wins against it.
+//! - It has increments of a counter that may be counted here already.
 //! - It is a tombstone. A restore brings back lost data and never deletes.
-//! - Its key holds no client's data.
+//! - Its key is internal, such as the roster's.
 //!
 //! Any other cell is new to this cluster, and is written again as an ordinary write of this node.
 //!
@@ -18,9 +19,10 @@
 //! everything. The Lamport counter is raised above a cell's stamp before the cell is written again. The new cell
 //! therefore wins against the backup's, and restoring the same backup twice changes nothing.
 //!
-//! The backup's vector is not merged. It includes the dots of the skipped tombstones, so this node would claim to hold
-//! deletes that it never applied. As a result, another cluster does not remember the backup's dots. If a key was
-//! restored there and then deleted, the same backup restores it again once the tombstone is collected.
+//! The backup's version vector is not merged into this node's. It includes the dots of the skipped tombstones, so this
+//! node would claim to have deletes that it never applied. The price is that another cluster does not remember the
+//! backup's dots. Suppose key K is restored there, then deleted, and its tombstone is collected. Restoring the same
+//! backup once more then brings K back.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -93,8 +95,9 @@ pub enum RestoreRefused {
         /// The key.
         key: Key,
     },
-    /// The replica does not execute writes by itself now, usually because the cluster is in strong mode or switching to
-    /// it. The restore would then bypass the log. Only `Shard::restore` returns this; a node restores through the log.
+    /// The replica does not write directly to its store now, usually because the cluster is in strong mode or switching
+    /// to it. A direct restore would bypass the log. Only `Shard::restore` returns this; a node then restores through
+    /// the log.
     #[error(
         "the cluster is in strong mode: switch it with `quorumor mode eventual`, restore, and switch back"
     )]
@@ -156,7 +159,8 @@ pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
     Ok(cells)
 }
 
-/// The writes that a backup covers, gathered from its pieces.
+/// How far a backup's history reaches, gathered from its pieces. A cluster that is created from the backup continues
+/// from there.
 #[derive(Debug, Default)]
 pub(crate) struct Extent {
     /// The version vector of the backed-up node.
@@ -169,7 +173,7 @@ impl Extent {
     /// Adds a piece of the backup and its [`cells`].
     pub(crate) fn add(&mut self, records: &[u8], cells: &[BackedUp]) {
         self.epoch = cells.iter().map(|it| it.0.stamp.epoch).fold(self.epoch, Epoch::max);
-        // The vector is in a piece without cells, so no other piece is decoded again.
+        // The vector is in a piece without cells, so only such pieces need to be decoded a second time.
         if cells.is_empty() {
             for record in record::read(records, &mut None) {
                 if let Ok(Record::Held(held)) = record {
@@ -185,8 +189,11 @@ pub fn record(cells: Vec<BackedUp>, append: &mut Append) {
     append.cells(cells.into_iter().map(|BackedUp(kept)| kept).collect());
 }
 
-/// Selects the cells of one key to restore, and adds the skipped ones to `counts`. Returns the cells that must be
-/// written first to reset an expired key, and the selected cells.
+/// Selects which of one key's backed-up `cells` to restore, by the rules at the top of this file, and adds the skipped
+/// ones to `counts`. `wall` is the time by which keys count as expired.
+///
+/// Returns two lists: the cells that must be written first if the key has expired here (see `reset_cells`), and the
+/// selected cells.
 pub(crate) fn missing(
     state: &Replicated,
     wall: WallTime,
@@ -195,13 +202,15 @@ pub(crate) fn missing(
 ) -> (Vec<CellWrite>, Vec<KeptCell>) {
     let is_known =
         |kept: &KeptCell| state.vector().contains(Dot { origin: kept.stamp.origin, seq: kept.seq });
-    // A count, or a fold's sum of counts, may include increments that are already counted here. It does not say which,
-    // so it is skipped.
+    // A counter is the sum of one count per origin, and a fold merges old counts into one cell that no longer says
+    // whose increments it includes. Two kinds of cell could therefore count an increment twice: a count that a fold
+    // here may have merged already, and a merged count of the backup if the key has a value here.
     let may_count_twice = |cell: &CellWrite| {
         state.may_have_counted(cell)
             || role::is_merged(cell) && state.store().reader().has_stored_value(&cell.key)
     };
     let live: Vec<_> = cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0).collect();
+    // `all` is true for an empty list, so `live[0]` is reached only if it exists.
     let is_other_key = !live.iter().all(|kept| is_known(kept))
         && state.store().reader().contains(&live[0].cell.key, wall)
         && !is_same_key(state, wall, &live);
@@ -224,8 +233,9 @@ pub(crate) fn missing(
             missing.push(kept);
         }
     }
-    // A key that has expired here must be reset first, unless the backup's own write to the whole key does that. The
-    // cells are sorted by stamp, so such a write comes first.
+    // If the key has expired here, its old cells must be deleted first. That is unnecessary if the selected cells
+    // include one that supersedes all older ones, such as a string's value. The cells are sorted by stamp, so that one
+    // is written first.
     let has_whole_key_write = missing.iter().any(|kept| role::covers_older_cells(&kept.cell.field));
     let deadline = role::deadline_field();
     let backup_has_ttl = missing.iter().any(|kept| kept.cell.field == deadline);
@@ -236,16 +246,19 @@ pub(crate) fn missing(
         _ => Vec::new(),
     };
     if has_whole_key_write || !reset.is_empty() {
-        // The write to the whole key gets a new stamp, and would supersede counts that began earlier. So they begin
-        // anew.
+        // A write to the whole key supersedes every count whose *start stamp*, at which its origin began counting, is
+        // lower. That write now gets a new stamp, and would supersede the restored counts. So drop their start stamps,
+        // which makes them start at the write that restores them.
         missing.iter_mut().for_each(|kept| role::restart_count(&mut kept.cell));
     }
     (reset, missing)
 }
 
-/// Returns the cells that reset a key that has expired here: a delete, and its past expiry time unless the backup sets
-/// another. Some members may have purged the key while others still have its cells, and the reset makes them equal
-/// before the restored cells merge.
+/// Returns the cells that clear a key that has expired here, or nothing if it has not expired.
+///
+/// Member A may have purged the expired key while member B still stores its cells. The restored cells would then mix
+/// with the old ones only at B. To make both equal, the restore first writes a tombstone for the whole key and, unless
+/// the backup has a TTL of its own, the past expiry time.
 fn reset_cells(
     state: &Replicated,
     wall: WallTime,
@@ -263,12 +276,15 @@ fn reset_cells(
     cells
 }
 
-/// Whether the `live` cells of a key in a backup may complete the key that exists here. They must have its type and no
-/// TTL that has passed. They must also come from this cluster, or continue an interrupted restore.
+/// Whether the backup's key and the existing key of that name are the same key, so that the restore may add cells to
+/// it. `live` are the key's cells in the backup, without tombstones.
+///
+/// Both keys must have the same type, and the backup's must not have expired. Also, either the backup's cells were
+/// written in this cluster, or the existing key is the result of an interrupted restore.
 fn is_same_key(state: &Replicated, wall: WallTime, live: &[&KeptCell]) -> bool {
     let key = &live[0].cell.key;
-    // A key that takes several writes was partly restored if it has at least the first write's cells here, and no cell
-    // that the backup lacks.
+    // A large key is restored in several writes, and an earlier restore may have stopped between them. The key then has
+    // at least as many cells here as the first write restores, and each of them equals the backup's.
     let continues_restore = || {
         let first_write_cells = count_fitting(live.iter().copied());
         let theirs: BTreeMap<_, _> =
@@ -307,8 +323,12 @@ fn count_fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
     cells.take(WRITE_CELLS_MAX).take_while(fits).count().max(1)
 }
 
-/// Removes from `cells`, and counts as known, the cells that this cluster held when their origin was folded. In strong
-/// mode, does the same for the cells in the version vector.
+/// Removes from `cells` those that the cluster has seen but that the later checks would not recognize, and counts them
+/// as known. `Shard::restore` calls this first, in either mode. There are two such cases:
+///
+/// - A fold has dropped the cell's origin from the version vector, and the fold's record includes the cell's dot.
+/// - In strong mode, the cell was a late write. `strong::restoring` recognizes only the writes from which the strong
+///   epoch began and the log's own, so the version vector is checked here.
 pub(crate) fn skip_known(
     state: &Replicated,
     cells: &mut VecDeque<BackedUp>,
@@ -316,8 +336,6 @@ pub(crate) fn skip_known(
 ) {
     cells.retain(|backed_up| {
         let dot = Dot { origin: backed_up.0.stamp.origin, seq: backed_up.0.seq };
-        // In strong mode the log skips the cells of its base and its own writes, but not the late writes that it has
-        // merged. So the vector is checked here.
         let is_held =
             state.fold_holds(dot) || state.epoch().is_strong() && state.vector().contains(dot);
         let is_known = !backed_up.is_deletion() && !backed_up.0.cell.key.is_internal() && is_held;

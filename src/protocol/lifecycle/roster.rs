@@ -2,16 +2,17 @@
 //!
 //! # Entries are cells
 //! The roster has one cell per member, its *entry*, under a reserved key. So it spreads, merges and converges like any
-//! other data. An entry names the member's current *incarnation*, which has a number and an origin. A member begins a
-//! new incarnation at every start, and after a retirement, a resync or a join.
+//! other data. An entry names the member's current *incarnation*: a period in which the member writes under one origin.
+//! Incarnations have rising numbers. A member begins a new one at every start, and after a retirement, a resync or a
+//! join.
 //!
 //! A node *enrolls*, that is, writes its own entry, when it first connects to a peer and after it begins a new
 //! incarnation. Other members may overwrite the entry to retire the node. An entry also carries the member's
 //! *declaration*, its settings and flags, so the node enrolls again when those change.
 //!
-//! Tombstone collection (`stability`) relies on entries being ordinary writes. Suppose that member A has admitted a new
-//! node C. Then C's entry is in A's vector, so a node that holds everything that A has reported also knows C, and waits
-//! for C's report too.
+//! Tombstone collection (`stability`) relies on entries being ordinary writes. Say that member A has admitted a new
+//! node C, of which member B has not heard. B must not collect a tombstone that C lacks. But B collects only once it
+//! has every dot that A has reported, and C's entry is one of them. So by then B knows C, and waits for C's report too.
 //!
 //! Admission is decided when a link comes up; see `gate`.
 
@@ -65,17 +66,19 @@ pub(crate) const INCARNATION_MAX: u64 = 1 << 62;
 /// How many former origins a member's entry lists.
 const FORMER_MAX: usize = 8;
 
-/// In a `Rank`, each fold counts as 2 to this power of collected dots. A fold shrinks the horizon, so it must outweigh
-/// any number of dots.
+/// `Rank::collected` measures how much a replica has collected, by the number of dots in its horizon. A fold removes
+/// dots from the horizon, but must not lower the rank. So each fold adds 2 to this power, which outweighs any number of
+/// dots.
 const FOLD_RANK_SHIFT: u32 = 44;
 
-/// The present incarnation of another node, as far as it is known here.
+/// What is known here about a node's incarnations, from its handshakes and its entry.
 #[derive(Clone, Copy, Debug, Default)]
 struct Incarnation {
     /// The incarnation number in the node's last handshake.
     incarnation: u64,
     /// The origin in that handshake, or `None` before the first.
     origin: Option<Origin>,
+    /// That handshake's own number. Handshakes are counted, so that a delayed one is recognized.
     handshake_number: u32,
     /// All incarnations up to and including this number have ended.
     ended_up_to: u64,
@@ -88,7 +91,7 @@ pub(crate) struct Roster {
     declarations: BTreeMap<NodeId, Declaration>,
     /// The wire levels that each member's entry declares.
     levels: BTreeMap<NodeId, DeclaredLevels>,
-    /// The highest level that any entry has declared in use.
+    /// The highest wire level that any entry has declared to be in use.
     level_in_use: u8,
     incarnations: BTreeMap<NodeId, Incarnation>,
     /// The members whose changed entries `next_action` has not processed yet, and the first node that did not fit into
@@ -101,18 +104,20 @@ pub(crate) struct Roster {
     handshakes_sent: u32,
     /// Whether this node was asked to leave, and so must not rejoin by itself.
     leaving: bool,
-    /// Whether this node counts towards majorities.
+    /// Whether this node counts towards majorities, or is resting (see `majority`).
     rest: Rest,
     /// Whether the operator has set the number of voters at this node. This and the next two fields are part of this
     /// node's declaration.
     fixes_voters: bool,
     /// How many orphans this node has set aside.
     orphans: Option<NonZeroUsize>,
-    /// This node's origins from before those in `Member::former` (see `writers`).
+    /// This node's earlier origins, beyond the few in `Member::former`. They serve only to show which member made a
+    /// write (see `writers`).
     past_origins: Vec<Origin>,
     /// The numbers of this node's earlier incarnations, the oldest first.
     ended_incarnations: Vec<u64>,
-    /// The active members that give up their votes, as the placement table says.
+    /// In a data shard of a partitioned cluster: the active members that should not vote, such as leaving replicas.
+    /// They are derived from the placement table.
     pub(crate) abstaining: BTreeSet<NodeId>,
     /// When each absent member's absence began.
     absent_since: BTreeMap<NodeId, Time>,
@@ -248,11 +253,13 @@ impl Roster {
 /// The action that a changed entry requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RosterAction {
-    /// There is no room for this member.
+    /// The roster has no room for the node with this id.
     Unlisted(NodeId),
-    /// The link to this member is based on an outdated handshake.
+    /// The peer's entry shows that it is no longer active, or has another origin than in its last handshake. The two
+    /// nodes must stop gossiping, and exchange handshakes again.
     RepeatHandshake(NodeId),
-    /// This node must go on as a new incarnation, with a number above `after`.
+    /// This node's entry says that it was retired, or names another origin with the same or a later incarnation number.
+    /// The node must begin a new incarnation, with a number above `after`.
     Renew { after: u64 },
     /// This node must rewrite its entry, which names an earlier incarnation.
     Enroll,
@@ -368,8 +375,8 @@ impl Roster {
         self.absent_since.get(&node).copied()
     }
 
-    /// Returns the rank of this node's side of a split. If two sides must join each other's data, the lower rank
-    /// begins.
+    /// Returns the rank of this node's side of a network partition. If each side must join a full copy of the other's
+    /// data when the partition heals, the side with the lower rank does so first.
     pub(crate) fn rank(&self, state: &Replicated) -> Rank {
         let first = self.actives().map(|(node, _)| node).min();
         let members = self.actives().count();
@@ -425,8 +432,8 @@ impl Roster {
             let (member_state, origin, incarnation) =
                 (member.state, member.origin, member.incarnation);
             if node != state.config().node {
-                // Only the member itself writes an active entry. So the member is alive although it is unreachable from
-                // here, and the timing of its absence starts over.
+                // Only a member itself writes an active entry for itself. If we have no link to it, the entry came
+                // through other peers and shows that it is still running. So time its absence from now.
                 if member_state == State::Active
                     && let Some(since) = self.absent_since.get_mut(&node)
                 {
@@ -443,7 +450,8 @@ impl Roster {
                 }
                 continue;
             }
-            // The entry is this node's own. It may have retired this incarnation, or name a later or an earlier one.
+            // This node's own entry has changed. A peer may have retired this incarnation. Or the entry has another
+            // origin: that of an incarnation whose records this node has lost, or that of an earlier one.
             let is_current_origin = origin == state.config().origin;
             match member_state {
                 State::Active | State::Left if is_current_origin => {}
@@ -461,7 +469,8 @@ impl Roster {
         None
     }
 
-    /// Completes this node's declaration with the fields that its entry preserves across restarts.
+    /// Completes this node's declaration with the fields that the roster keeps. `load` reads them back from the entry
+    /// after a restart.
     pub(crate) fn declare(&self, declaration: Declaration) -> Declaration {
         let is_resting = self.rest != Rest::Counts;
         Declaration {
@@ -544,7 +553,8 @@ impl Roster {
         ))
     }
 
-    /// Returns the latest expiry time up to which an active member has declared keys purgeable.
+    /// Returns the latest time T for which this node or an active member has declared that keys expiring by T may be
+    /// purged. Members publish such statements as *claims* (see `lifecycle::expiry`).
     pub(crate) fn purgeable_until(&self, state: &Replicated) -> WallTime {
         let is_active = |node| node == state.config().node || self.active(node).is_some();
         let claims = state.store().claims().into_iter().filter(|(node, ..)| is_active(*node));

@@ -4,31 +4,36 @@
 //! such a version. Elapsed time cannot decide that, but the members' reports can.
 //!
 //! # The rule
-//! Every member *reports* its version vector to the others. A retired member counts while it has a `backlog`. A dot
-//! that is in all reported vectors, and in this node's own, is *stable*. A tombstone may be collected when its dot is
-//! stable **and** this node holds every dot that any member has reported.
+//! Every member *reports* its durable version vector to the others. A retired member counts as a member here while a
+//! `backlog` is kept for it. A dot that is in all reported vectors, and in this node's own, is *stable*. A tombstone
+//! may be collected when its dot is stable **and** this node holds every dot that any member has reported.
 //!
 //! No older version of the cell can then come back:
 //! - Every member has the tombstone or a greater version, so none stores an older one.
 //! - An older version may still be in flight. But its sender had it before the tombstone, so its dot is in the sender's
 //!   report. This node therefore holds that dot, and ignores the delayed copy.
-//! - A member may have admitted a new node before its report. That node's roster entry is a write too, so this node
-//!   holds it, and waits for the new node's report as well.
+//! - A member may have admitted a new node that this node has not heard of. But the new node's roster entry is a write
+//!   too, and is in that member's report. So this node has the entry, and waits for the new node's report as well.
 //!
-//! A report is valid only for the origin that sent it, because a later incarnation may have lost writes.
+//! A report is valid only while the member keeps the origin under which it sent it. A later incarnation of the member
+//! may have lost writes, for example in a crash.
 //!
 //! # The horizon
-//! The dots that were stable when tombstones were collected are added to the *horizon*. A node that lacks part of the
-//! horizon may have versions that those tombstones would have superseded, and must `join` first.
+//! The dots that were stable when tombstones were collected are added to the *horizon*. A peer that lacks part of the
+//! horizon may still have versions that those tombstones had deleted, and gossip would bring them back. Such a peer
+//! must first `join` a full copy.
 //!
 //! # Writes after a collected delete
-//! Once a writer has collected a tombstone, its next write to the key cannot state that it saw the delete. A node that
-//! still has the tombstone would consider the two concurrent, and falsely report a lost update. So before a node
-//! collects tombstones, it reports to all linked peers that it holds them. A peer then counts no conflict if the writer
-//! sent that report before its write, or if the tombstone was stable at the peer (`had_collected`).
+//! Suppose that A and B both have the tombstone of key `k`. A collects it, and then writes `k` again. That write cannot
+//! name the delete as seen, because A has no record of it any more. B still has the tombstone, so it would take the two
+//! for concurrent, and falsely report a conflict.
 //!
-//! The report can arrive after the write, if pushes are dropped or the write takes another route. The only effect is
-//! that one false conflict is reported.
+//! So before A collects tombstones, it sends its report to all linked peers. B counts no conflict if it has a report
+//! from A with the delete but without the write, because A then had the delete first. Nor does it if the delete is in
+//! B's own horizon (`had_collected`).
+//!
+//! A's report can arrive after its write, if pushes are dropped or the write takes another route. The only effect is
+//! that B reports one false conflict.
 //!
 //! Not implemented: relaying other members' reports. Every member queries every other, which takes n² reports per burst
 //! of deletes.
@@ -57,7 +62,7 @@ use crate::protocol::wire::message::Message;
 
 mod pressure;
 
-/// How many tombstones are examined in one wake-up, called a slice: about a millisecond of work.
+/// The most tombstones that one wake-up collects, called a *slice*: about a millisecond of work.
 const SLICE_MAX: usize = 1_024;
 
 /// The time between the starts of two slices. It must be well above a slice's duration, or clients starve.
@@ -94,12 +99,12 @@ pub struct CollectionStatus {
 /// One replica's state of tombstone collection.
 #[derive(Debug, Default)]
 pub(crate) struct Collection {
-    /// The time of the next collection step.
+    /// When the next slice of tombstones is due to be collected.
     next_step: Option<Time>,
     /// The scan of the tombstones that is in progress.
     cursor: Option<ScanCursor>,
-    /// Members that were retired for lack of memory and have not linked since. They are not retired for that reason
-    /// again.
+    /// The absent members that were retired early to free memory (`pressure`), and have not linked since. They are not
+    /// retired for that reason again.
     retired_for_memory: BTreeSet<NodeId>,
     /// Each member's latest report.
     reported_vectors: BTreeMap<NodeId, ReportedVector>,
@@ -119,9 +124,10 @@ struct ScanCursor {
 /// A [`Message::Report`], with its sender's incarnation.
 pub(crate) struct Report {
     pub(crate) origin: Origin,
-    /// The sender's durable vector, unless the receiver knows it already.
+    /// The sender's durable vector, or `None` if the receiver knows it already.
     pub(crate) vector: Option<Digest>,
-    /// Requests the receiver's vector, unless it still has this hash.
+    /// If set, the sender asks for the receiver's vector. The value is the hash of the vector that the sender already
+    /// knows, so the receiver sends its own only if that differs.
     pub(crate) wants: Option<DigestHash>,
 }
 
@@ -141,8 +147,8 @@ impl Collection {
         self.retired_for_memory.remove(&node);
     }
 
-    /// Whether a peer's vector `held` covers this node's horizon, and everything that the peer has reported under
-    /// `origin`. If not, the peer must join a full copy.
+    /// Whether `peer_vector` contains this node's whole horizon, and everything that the peer has reported earlier
+    /// under `origin`. If not, the peer may have missed a delete that is collected here, and must join a full copy.
     pub(crate) fn is_covered_by(
         &self,
         state: &Replicated,
@@ -179,8 +185,8 @@ impl Collection {
                 .reported(state, node, origin)
                 .is_some_and(|reported| reported == state.vector());
             let is_down = gossip.peers().live(node).is_none();
-            // Expired keys wait for every member's expiry claim. A live member publishes that within seconds, so only a
-            // member that is down blocks them.
+            // An expired key is purged only once every member has published that its deadline has passed (`expiry`). A
+            // live member does so within seconds, so only a member that is down blocks the purge.
             if (tombstones > 0 && !has_all) || (has_expired_keys && is_down) {
                 let since = roster.away_since(node);
                 let reason = if is_down { Reason::Down } else { Reason::Behind };
@@ -201,7 +207,7 @@ impl Collection {
     }
 
     /// Sends this node's report to a peer and requests the peer's, each only if it may have changed. Does nothing
-    /// unless this node has tombstones or `has_other_waiter`: expiry or a fold needs the reports too.
+    /// unless this node has tombstones, or `has_other_use_for_reports` says that expiry or a fold needs the reports.
     pub(crate) fn exchange_reports(
         &mut self,
         state: &mut Replicated,
@@ -223,9 +229,9 @@ impl Collection {
         self.send_report(state, gossip, peer, None, wants, output);
     }
 
-    /// Sends this node's vector to a peer, unless the peer knows it. `known_hash` is the hash of the vector that the
-    /// peer says it knows; without it, the last vector sent counts. With `wants`, also requests the peer's vector,
-    /// unless that still has this hash.
+    /// Sends this node's durable vector to a peer, unless the peer knows it already. `known_hash` is the hash of the
+    /// vector that the peer says it knows. If it is `None`, the peer is assumed to know the last vector that it was
+    /// sent. `wants` is passed on as `Report::wants`.
     fn send_report(
         &mut self,
         state: &mut Replicated,
@@ -252,7 +258,9 @@ impl Collection {
         state.sender().send(peer, Lane::Push, Message::Report { vector, wants }, output);
     }
 
-    /// Handles a report from an active member. Ignores a vector with another fold, which is not comparable.
+    /// Stores the vector in a report from an active member, and answers its request for this node's vector, if any. It
+    /// ignores a vector whose latest fold differs from this node's (their `marker` differs), because the two cannot be
+    /// compared.
     pub(crate) fn receive_report(
         &mut self,
         state: &mut Replicated,
@@ -274,12 +282,12 @@ impl Collection {
         }
     }
 
-    /// Returns the time of the next collection step.
+    /// Returns when the next slice is due.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.next_step
     }
 
-    /// Schedules the next collection step, as long as there are tombstones.
+    /// Schedules the next slice, as long as there are tombstones.
     pub(crate) fn schedule(&mut self, state: &Replicated, now: Time) {
         if state.store().tombstones() == 0 {
             self.next_step = None;
@@ -289,7 +297,8 @@ impl Collection {
         }
     }
 
-    /// Whether it is time to collect; schedules the next step if so.
+    /// Whether the caller should collect a slice now. If one is due, this also schedules the next. A replica that is
+    /// resyncing collects nothing.
     pub(crate) fn begin_step(&mut self, state: &Replicated, now: Time) -> bool {
         if self.next_step.is_none_or(|at| at > now) {
             return false;
@@ -307,12 +316,14 @@ impl Collection {
         now: Time,
         output: &mut Output,
     ) {
-        // A full copy carries the horizon from when it began, so the horizon must not advance meanwhile.
+        // A full copy that is being sent to a peer states the horizon as it was when the copy began. Collecting would
+        // advance the horizon, so wait until the copy is done.
         if gossip.is_sending_full_copy() {
             return;
         }
         if self.cursor.is_none() {
-            // Without peers no report is ever requested, so nothing else would update the reportable vector.
+            // Only durable dots can be stable. `exchange_reports` normally requests the sync, but it never runs on a
+            // node without peers.
             state.request_durability(output);
             let Some(stable) = self.stable_dots(state, roster) else { return };
             let from = Dot { origin: Origin(0), seq: 0 };
@@ -360,11 +371,12 @@ impl Collection {
         }
     }
 
-    /// Whether the writer of the cell with the dot `write` had seen the tombstone `deletion`, which still exists here.
-    /// The write itself cannot say so if its writer had collected the tombstone.
+    /// Whether the writer of the cell with the dot `write` is known to have seen the tombstone `deletion`, which still
+    /// exists here. If so, the two do not conflict. The write itself cannot say so if its writer had collected the
+    /// tombstone; see the module's documentation.
     pub(crate) fn had_collected(&self, state: &Replicated, write: Dot, deletion: Dot) -> bool {
-        // If the fold or the horizon has the tombstone, every member had it before any write that arrives now. Unlike
-        // the reports, those two survive folds and restarts.
+        // A dot enters the fold or the horizon only once it is stable, so every member had this tombstone before it
+        // made any write that arrives now. This check also works after a fold or a restart, which discard the reports.
         if state.fold_holds(deletion) || state.horizon().contains(deletion) {
             return true;
         }

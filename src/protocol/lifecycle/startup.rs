@@ -1,10 +1,15 @@
-//! Tracks a node from its start to full membership: it connects, catches up, retires the member that it replaces, and
-//! becomes a voter.
+//! Tracks a node from its start until it is ready: it connects to its peers, catches up, and becomes a voter if it
+//! should.
 //!
-//! Start-up goes through the `Stage`s. It ends when the node has the cluster's data and any vote that it should have,
-//! so that an operator can safely stop the next node. It never begins again, so a healthy node does not turn unready
-//! because a peer is down. A node that finds no peer reports no reason to wait after a timeout, but stays in the first
-//! stage until a peer appears.
+//! Start-up goes through the `Stage`s. It ends only when the node has the cluster's data and, if it should vote, is an
+//! up-to-date voter. In a rolling restart, the operator can then safely stop the next node. Start-up never begins
+//! again, so a healthy node does not turn unready because a peer is down.
+//!
+//! A node that finds no peer reports that it is ready after a timeout. It stays in the first stage, though, so its
+//! start-up continues if a peer appears.
+//!
+//! A starting node may *replace* an earlier member, for example its own former identity after it has lost its data.
+//! Once it has caught up, it retires that member.
 //!
 //! "Joined" here means that the node has caught up with the cluster, whether or not that took a full copy.
 
@@ -17,15 +22,16 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::wire::declaration::Dialect;
 use crate::protocol::wire::declaration::Site;
 
-/// How long after its first link a node waits for the other members before it considers them absent.
+/// How long after its first link a node waits for links to the other members, before it goes on without them. A node
+/// with a data directory also waits this long for its first peer.
 const LINK_TIME: Duration = Duration::from_secs(3);
 
-/// How long an in-memory node waits for a peer to connect before it assumes that it is the first node of a new cluster.
-/// This exceeds a peer's longest pause between two dials.
+/// How long an in-memory node waits for its first peer, before it assumes that it is the first node of a new cluster.
+/// This exceeds a peer's longest pause between two attempts to connect.
 const REDIAL_TIME: Duration = Duration::from_secs(8);
 
-/// How long a node in eventual mode waits to become a voter. The wait is limited because the node can serve without a
-/// vote, and the voters may be lost.
+/// How long a node in eventual mode waits to become a voter. In that mode it can serve without being one, and it might
+/// wait forever if the other voters are lost.
 const VOTE_TIME: Duration = Duration::from_secs(30);
 
 /// How the operator started a node.
@@ -33,15 +39,18 @@ const VOTE_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct Launch {
     /// Where the node runs: its address and data directory.
     pub(crate) site: Site,
-    /// When the process started. Long-standing members are preferred as voters; `None` where that does not apply.
+    /// When the process started. A new member dates its membership from then, and long-standing members are preferred
+    /// as voters. `None` where that does not apply, as in a data shard.
     pub(crate) started: Option<WallTime>,
     /// The explicit `--consistency`.
     pub(crate) flag: Option<Mode>,
     /// How many members a new strong cluster waits for, if fewer than `Config::voters`.
     pub(crate) initial_voters: Option<usize>,
-    /// Whether a placement table decides who the members are, so that this node replaces none by itself.
+    /// Whether this is a replica of a data shard in a partitioned cluster. The placement table then decides who the
+    /// members are, so this node replaces none by itself.
     pub(crate) is_placed: bool,
-    /// How often the node checks for origins to fold; `None` if it only follows the folds of others.
+    /// The interval at which the node checks for origins to fold; `None` if it starts no folds, and only applies those
+    /// of other nodes.
     pub(crate) folds: Option<Duration>,
     /// `--backlog-size`.
     pub(crate) backlog_size: Option<usize>,
@@ -90,9 +99,10 @@ pub(crate) struct Startup {
     stage: Stage,
     /// Whether this identity has never been in a roster.
     is_new: bool,
-    /// The peers that were linked during start-up. They ran at the same time as this node, so it does not replace them.
+    /// The peers that were linked during start-up. A peer that runs at the same time as this node cannot be its former
+    /// identity, so this node does not replace any of them.
     met: BTreeSet<NodeId>,
-    /// Members to retire as soon as a majority is linked.
+    /// The members that this node replaces. It retires them as soon as it is linked to a majority.
     members_to_retire: Vec<NodeId>,
 }
 
@@ -100,7 +110,7 @@ pub(crate) struct Startup {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StartupView {
     pub(crate) has_peer: bool,
-    /// Whether a handshake has opened any link both ways.
+    /// Whether any link is *open*: the handshakes are done, and it carries writes in both directions.
     pub(crate) has_open_link: bool,
     /// Whether the links to all members and peers are open.
     pub(crate) has_all_links: bool,
@@ -109,14 +119,16 @@ pub(crate) struct StartupView {
     pub(crate) has_data: bool,
     /// Whether the node has a data directory.
     pub(crate) is_durable: bool,
+    /// Whether the node is resyncing, or knows of writes that it has yet to fetch.
     pub(crate) is_catching_up: bool,
     /// Whether this node should be an up-to-date voter and is not.
     pub(crate) is_voting_pending: bool,
     pub(crate) is_strong: bool,
-    /// Whether start-up should wait for a mode switch.
+    /// Whether a mode switch is running or about to begin. Start-up waits for it.
     pub(crate) is_switch_due: bool,
-    /// Whether the node waits for the initial voters of a strong cluster. It is ready meanwhile, but its start-up
-    /// continues when they arrive.
+    /// Whether the node's `--consistency strong` makes it wait for strong mode to begin, for example until enough
+    /// initial voters have started. That alone does not make it unready. But it stays in `Stage::Joined`, so its
+    /// start-up continues once the others arrive.
     pub(crate) awaits_strong: bool,
 }
 
@@ -159,7 +171,7 @@ impl Startup {
         self.members_to_retire = nodes;
     }
 
-    /// Whether [`Self::advance`] or a retirement has work to do.
+    /// Whether there is anything to do now: a stage for `advance` to check, or a member to retire.
     pub(crate) fn is_starting(&self, has_peer: bool) -> bool {
         match self.stage {
             Stage::Alone { .. } => has_peer,
@@ -168,18 +180,18 @@ impl Startup {
         }
     }
 
-    /// Returns the reason why start-up has not finished, if any.
+    /// Returns the reason why the node is not ready, if any.
     ///
-    /// In strong mode, a node that has met all conditions still reports `NotVoting` until [`Self::advance`] ends its
-    /// start-up. Before that step it may again fall behind as a voter, for example when the primary changes. It would
-    /// then turn unready after it had reported that it is ready.
+    /// In strong mode, a node that has met all conditions still reports `NotVoting` until the next `advance` has moved
+    /// it to `Stage::Ready`. Until then it may fall behind as a voter again, for example when the primary changes.
+    /// Without this rule it could report ready, and then unready again.
     pub(crate) fn unready(&self, now: Time, view: &StartupView) -> Option<Unready> {
         let awaits_last_step =
             matches!(self.stage, Stage::Joined { .. }) && view.is_strong && !view.awaits_strong;
         self.awaited_condition(now, view).or(awaits_last_step.then_some(Unready::NotVoting))
     }
 
-    /// Returns the condition that the next step waits for, if any.
+    /// Returns what the node is waiting for in its present stage, if anything.
     pub(crate) fn awaited_condition(&self, now: Time, view: &StartupView) -> Option<Unready> {
         match self.stage {
             Stage::Ready => None,
@@ -205,7 +217,8 @@ impl Startup {
         }
     }
 
-    /// Takes the next step, given the linked `peers`. Returns whether this node has just reached `Stage::Joined`.
+    /// Moves on to the next stage if its conditions are met. `peers` are the linked peers. Returns whether this node
+    /// has just reached `Stage::Joined`.
     pub(crate) fn advance(
         &mut self,
         now: Time,
@@ -224,8 +237,9 @@ impl Startup {
                 && (view.has_all_links || now.since(since) >= LINK_TIME)
         };
         self.stage = match self.stage {
-            // Without a peer the node is alone again. But a new node that has seen other members and lost its sync
-            // source has only part of the data, so it keeps waiting for a member.
+            // The node has lost its last peer. Normally it is then alone again, and turns ready after a timeout. But a
+            // new node that has already learned of other members may have only part of their data. It stays in
+            // `Linking`, and so unready, until a peer is back.
             Stage::Linking { .. } if !(view.has_peer || self.is_new && view.has_members) => {
                 Stage::Alone { since: now }
             }

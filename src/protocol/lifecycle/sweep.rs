@@ -1,7 +1,7 @@
 //! Deletes the keys that an asynchronous flush in strong mode has hidden (`store::flushed`). The primary proposes them
 //! to the log in small batches called *slices*.
 //!
-//! A slice is only a proposal: applying it deletes the keys that are still hidden then. A lost or repeated slice, or a
+//! Applying a slice deletes only those of its keys that are still hidden at that time. A lost or repeated slice, or a
 //! new primary that starts over, therefore does no harm.
 
 use std::time::Duration;
@@ -49,6 +49,7 @@ impl Sweep {
             return None;
         }
         self.next_check = Some(now + PAUSE);
+        // `unswept` lists the databases that are being flushed, each with its number of hidden keys.
         let is_flush_done = store.unswept(wall).any(|(_, hidden_keys)| hidden_keys == 0);
         let is_in_flight = |(proposed_at, key): &(Time, Option<Key>)| {
             now.since(*proposed_at) < RETRY_TIME

@@ -65,8 +65,9 @@ fn ttls_keep_running_after_clocks_return() {
         cluster.advance(10 * SECOND);
         assert!(!exists(&mut cluster, 0, "lease"), "seed {seed}");
         assert!(!is_strong || !exists(&mut cluster, 0, "overtaken"), "seed {seed}");
-        // A claim from the time of the jump would treat this hash as purgeable, so that the second `HSET` would drop
-        // the first field.
+        // While the clocks were ahead, members declared that keys which expire up to that wrong time may be purged. If
+        // that still applied, the hash below would count as purgeable, and the second `HSET` would drop the first
+        // field.
         cluster.hset(0, "hash", "a");
         cluster.expire(0, "hash", 600);
         cluster.advance(PURGE_TIME);
@@ -99,7 +100,8 @@ fn a_wrong_time_does_not_outlast_its_epoch() {
     assert!(!exists(&mut cluster, 1, "lease"));
 }
 
-/// A TTL that was set while the clocks were wrong still expires on time, also after a switch to eventual mode.
+/// A TTL that was set while the clocks were wrong still expires on time, also after a switch to eventual mode. When the
+/// clocks return, a `Rewind` entry sets the log's time back, and the key's expiry time with it.
 #[test]
 fn a_rewind_corrects_deadlines_for_later_epochs() {
     let mut cluster = Cluster::new(3);

@@ -27,7 +27,8 @@ fn delete(cluster: &mut Cluster, key: &str) {
     cluster.execute(0, Operation::Keys(Keys::Delete(vec![key.into()])));
 }
 
-/// Writes keys that are deleted or expire, until a write is refused or 400 keys are written.
+/// Writes keys with a TTL of 2 s, and deletes each at once if `garbage` says so. Stops when a write is refused, or
+/// after 400 keys.
 fn fill(cluster: &mut Cluster, garbage: Garbage) {
     for number in 0..400 {
         let key = format!("key{number}");
@@ -106,8 +107,8 @@ fn live_data_below_the_limit_retires_nobody() {
     assert!(cluster.shard(0).roster().active(id(2)).is_some());
 }
 
-/// Only node 0 has a memory limit. Its urgent claim makes the others advance theirs too, so it purges its expired keys
-/// long before the grace period of 60 s ends.
+/// Only node 0 has a memory limit. Purging an expired key needs the agreement of all members, and node 0 asks them to
+/// hurry. So it purges its expired keys long before the usual grace period of 60 s ends.
 #[test]
 fn all_members_purge_early_when_one_is_full() {
     let mut cluster = Cluster::new(3);

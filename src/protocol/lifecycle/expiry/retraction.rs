@@ -1,15 +1,24 @@
 //! Retracts a member's expiry claim after the clocks were set back.
 //!
-//! A *claim* is a member's published set of expiry watermarks: its `clock_floor`, the keys that it considers
-//! `purgeable`, and the keys that it knows all members have `agreed` on. The parent module has the details.
+//! Each member publishes a *claim*, whose parts say how far the purging of expired keys may go (the parent module has
+//! the details):
 //!
-//! A claim that was published while all clocks were ahead has a time in the future. If it kept gaining dots, live keys
-//! would count as purgeable, and a write to such a key would drop its other fields and its TTL. The claim cannot simply
-//! be dropped either, because another member may have relied on it to purge keys. So a member
+//! - `clock_floor`: a time that the member's clock has reached.
+//! - `purgeable`: a time and a set of dots. The member treats a key as expired for good if it expires by that time
+//!   and all its cells have such dots.
+//! - `agreed`: in the same form, the keys that all members have declared purgeable.
 //!
-//! 1. lowers `clock_floor`, which stops every member's `purgeable` from growing;
-//! 2. waits until all members have done so, and have agreed on the keys that all of them declare purgeable;
-//! 3. purges those keys, and then lowers the rest of its claim.
+//! Suppose that all clocks were a day ahead, and are then corrected. The claims now have times that lie a day in the
+//! future. A client creates a hash with a TTL of one hour. If the claims went on adding new dots, that hash would count
+//! as purgeable although it is live, and the next write to it would drop its other fields and its TTL.
+//!
+//! A member cannot simply withdraw its claim either, because another member may already have relied on it to purge
+//! keys. All members must then purge the same keys. So each member
+//!
+//! 1. lowers its `clock_floor`. No member adds dots to `purgeable` while any floor is far below its `purgeable` time;
+//! 2. waits until all members have done so, and have entered into `agreed` the keys that all of them declare
+//!    purgeable;
+//! 3. purges those keys, and then lowers the times of `purgeable` and `agreed`.
 
 use super::{Expiry, PurgeCursor};
 use crate::protocol::gossip::Gossip;
@@ -23,8 +32,8 @@ use crate::protocol::store::index::Slot;
 use crate::protocol::wire::boundary::Output;
 
 impl Expiry {
-    /// Whether this node's claim has a time that its clock has not reached. Always false before the first clock
-    /// reading.
+    /// Whether this node's claim must be retracted, because it has a time that this node's clock has not reached.
+    /// Always false before the first clock reading.
     pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
         let (own_claim, last_reading) = (&self.own_claim, state.last_wall_reading());
         let claim_time = own_claim.clock_floor.max(own_claim.purgeable.until);
@@ -41,14 +50,15 @@ impl Expiry {
         output: &mut Output,
     ) -> ExpiryClaim {
         let (wall, mut own_claim) = (state.wall(), self.own_claim.clone());
-        // Step 1: lower `clock_floor`.
+        // Step 1: lower `clock_floor` to the usual value for the corrected clock: now, minus the grace period.
         if own_claim.clock_floor > wall {
             return ExpiryClaim {
                 clock_floor: bucket_floor(self.grace_cutoff(state)),
                 ..own_claim
             };
         }
-        // Step 2: wait for the other members to do so, and agree on the keys that all of them declare purgeable.
+        // Step 2: wait until the other members have lowered theirs. Then enter the keys that all members declare
+        // purgeable into `agreed`, and wait until the others have done that too.
         let all_claims = || claims.into_iter().flatten().map(|(.., claim)| claim);
         let Some(purgeable) =
             Purgeable::intersection(all_claims().map(|claim| claim.purgeable.clone()))
@@ -62,8 +72,10 @@ impl Expiry {
             own_claim.agreed.merge(&purgeable);
             return own_claim;
         }
-        // Step 3: purge the agreed keys that would look live again by the corrected clock, one slice per call. Then
-        // lower `purgeable` and `agreed`.
+        // Step 3: some agreed keys expire after the corrected time, and so look live again. Purge them, a limited
+        // number per call. Once none is left, lower `purgeable` and `agreed`.
+        //
+        // `from` is the position in the TTL index, ordered by (expiry time, store slot), at which those keys begin.
         let from = (bucket_floor(wall).0.saturating_add(1), Slot(0));
         let is_agreed = |(_, slot)| {
             state.store().key_at(slot).is_some_and(|key| state.store().is_agreed_purgeable(&key))

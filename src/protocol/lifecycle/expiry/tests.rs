@@ -1,11 +1,22 @@
 //! Scenario tests of key expiry and purging.
 //!
-//! To *purge* an expired key is to drop its cells. Each member publishes a *claim*, in which an expired key first
-//! becomes *purgeable* and then *agreed*. It is purged once all members have agreed. An *end marker* is the cell that
-//! supersedes a key's expired content when the key is written again. The parent module has the rules.
+//! An expired key is invisible, but keeps its cells. To *purge* it is to drop those cells, which happens only after a
+//! *grace period* of 60 s, and in three stages. Each member publishes its progress in a cell called its *claim*:
 //!
-//! A key with a TTL has two cells, its value and its expiry time. `Request::Rebuild` starts a resync, and `is_filling`
-//! says whether one is running.
+//! 1. The member declares the key *purgeable* once all members know that it has expired.
+//! 2. It declares the key *agreed* once all members have declared it purgeable.
+//! 3. It purges the key once all members have declared it agreed.
+//!
+//! A write that recreates an expired key begins with an *end marker*, a cell that supersedes the expired content. The
+//! parent module has the rules.
+//!
+//! To read these tests:
+//! - The last argument of `Cluster::set` and `Cluster::expire` is a TTL in seconds. That of `hset` is a field name.
+//! - `Cluster::cells` counts a node's cells, without those of reserved keys. A key with a TTL has two, its value and
+//!   its expiry time.
+//! - `Cluster::start` crashes a running node and restarts it from its journal. `set_cut` cuts or repairs a link.
+//! - `Request::Rebuild` starts a resync, and `is_filling` says whether one is running.
+//! - The grace period is shorter while a member is short of memory.
 
 use std::collections::BTreeSet;
 
@@ -90,8 +101,8 @@ fn single_node_purges_durably() {
     assert_eq!(fingerprint_after, fingerprint_before);
 }
 
-/// A partitioned member removes or extends a TTL in time. The key survives, because nothing is purged while a member is
-/// away.
+/// Node 2 is cut off, and removes or extends a key's TTL before it ends. The other nodes see the key expire, but purge
+/// nothing while a member is away. So the key is back on all nodes once node 2 returns.
 #[test]
 fn ttl_removed_during_a_partition_keeps_the_key() {
     for extends_ttl in [false, true] {
@@ -122,8 +133,8 @@ fn ttl_removed_during_a_partition_keeps_the_key() {
     }
 }
 
-/// Even without tombstones, a permanently lost member blocks the purging of expired keys. It is reported as the blocker
-/// until it is retired.
+/// A member that is down for good keeps the others from purging an expired key. They must report it as the blocker and
+/// retire it, although no tombstone waits for it.
 #[test]
 fn lost_member_that_blocks_only_expiry_is_retired() {
     let mut cluster =
@@ -145,8 +156,9 @@ fn lost_member_that_blocks_only_expiry_is_retired() {
     assert!(cluster.is_consistent());
 }
 
-/// One node has purged a key and recreates it, while another still has the expired cells. Both return the same data
-/// afterwards. If the first node purges without waiting for the claims (`PurgesEarly`), they differ.
+/// Node 0 has purged a key and recreates it, without an end marker. Node 1 still has the expired cells, and must drop
+/// them by itself, so that both nodes return the same data. With the injected bug `PurgesEarly`, node 0 purges without
+/// waiting for node 1's claim, and the nodes differ.
 #[test]
 fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
     for injected_bug in [InjectedBug::No, InjectedBug::PurgesEarly] {
@@ -212,8 +224,9 @@ fn replay_does_not_restore_purged_cells() {
     assert_eq!(cluster.cells(0), 2);
 }
 
-/// A new node receives a purgeable key's cells in a full copy, and adopts the sender's claim with them. Without the
-/// claim it would merge those cells with later writes from nodes that have purged the key.
+/// A new node gets a full copy that includes the cells of a purgeable key. It must adopt the sender's claim too, which
+/// tells it to drop those cells at the key's next write. Otherwise it would mix them with a write from a node that has
+/// purged the key.
 #[test]
 fn full_sync_adopts_the_source_claim() {
     let mut cluster = Cluster::new(2);
@@ -299,7 +312,8 @@ fn incr() -> Operation<'static> {
     Operation::Text(Text::Add { key: "key".into(), by: 1 })
 }
 
-/// A partitioned node restarts an expired counter. The new value survives that node's resync.
+/// Node 2 is cut off while a counter expires, and then increments it, which starts a new counter at 1. Node 0 has
+/// incremented the old counter with a higher stamp. The new value must survive node 2's resync.
 #[test]
 fn key_recreated_after_expiry_survives_a_resync() {
     let mut cluster = Cluster::new(3);
@@ -322,7 +336,8 @@ fn key_recreated_after_expiry_survives_a_resync() {
     assert!(cluster.is_consistent());
 }
 
-/// A returning member's end marker does not delete data that the other nodes wrote after they purged the key.
+/// Node 2 is cut off and recreates an expired key, so it writes an end marker. The others retire it, purge the key and
+/// write it anew. When node 2 returns, its end marker must not delete their write.
 #[test]
 fn returning_members_end_marker_spares_newer_writes() {
     let mut cluster = Cluster::new(3);
@@ -345,8 +360,8 @@ fn returning_members_end_marker_spares_newer_writes() {
     assert!(cluster.is_consistent());
 }
 
-/// A transaction recreates an expired key as single commands do, also when the key is agreed and so gets only a blank
-/// end marker.
+/// A transaction recreates an expired key just as single commands do. Here the key is already agreed, so its end marker
+/// is *blank*: it supersedes nothing, and each node drops the expired cells by itself.
 #[test]
 fn batch_recreates_a_key_that_awaits_purging() {
     let mut cluster = Cluster::new(2);
@@ -371,8 +386,8 @@ fn batch_recreates_a_key_that_awaits_purging() {
     assert!(cluster.is_consistent());
 }
 
-/// In strong mode, voters purge at different times but still write the same cells. A mode switch finds equal
-/// fingerprints whether or not a node has purged.
+/// Node 0 has purged three expired keys, and the others have not. A switch to strong mode must still find equal
+/// fingerprints, and the voters must stay equal when those keys are written again.
 #[test]
 fn voters_stay_equal_although_they_purge_at_different_times() {
     let mut cluster = Cluster::with(3, InjectedBug::No, |config| config.voters = 3);
@@ -415,7 +430,7 @@ fn voters_stay_equal_although_they_purge_at_different_times() {
         assert_eq!(cluster.hkeys(node, "b"), bulk_array(&["new"]));
         assert_eq!(cluster.hkeys(node, "c"), bulk_array(&[]));
     }
-    // A key that expires in strong mode is purged once the log's time has passed its expiry.
+    // In strong mode, keys expire by the log's time. A key is purged once that time has passed its expiry.
     cluster.expire(2, "a", 10);
     cluster.set(0, "d", 10);
     (0..3).for_each(|node| {
@@ -498,8 +513,8 @@ fn expiry_emits_one_timely_event() {
     }
 }
 
-/// Each key gets exactly one event, even if several slices' worth of keys share an expiry time and others expire right
-/// after it.
+/// Each key gets exactly one event, even if more keys expire at the same time than one wake-up examines
+/// (`SLICE_KEYS_MAX`), and others expire 1 ms later.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn all_keys_with_one_expiry_time_emit_events() {

@@ -1,20 +1,27 @@
-//! Decides what a join does with the cells of one key that only this replica holds, and with its deletes of the peer's
-//! cells.
+//! Decides, for one key, what a join does with each cell that only this replica stores. It also decides what becomes of
+//! this replica's deletes of cells that the peer still has. "Ours" means this replica's, and "theirs" the peer's.
 //!
-//! A *count* is the cell with one origin's share of a counter. A fold merges the counts of finished origins into a
-//! *sum* (`role::is_merged`), and those counts are the sum's *parts*. A *write to the whole key* is a `SET`, a delete
-//! or an *end marker*, which records that the key has expired. Such a write supersedes the key's older cells
-//! (`role::covers_older_cells`). A *collected delete* is one whose tombstone this replica has collected. "Ours" means
-//! this replica's, and "theirs" the peer's.
+//! Terms:
+//! - A *count* is the cell with the total of one origin's increments to a counter. Each increment replaces it by a new
+//!   version.
+//! - A fold drops finished origins, and merges their counts into one cell, the *sum* (`role::is_merged`). A sum does
+//!   not record which counts went into it.
+//! - A *write to the whole key* is a `SET`, a delete or an *end marker*, which records that the key has expired. It
+//!   supersedes the key's older cells (`role::covers_older_cells`).
+//! - A *collected delete* is a delete whose tombstone this replica has collected.
+//! - A replica is *left out* if a switch to strong mode completed without it.
 //!
-//! The following cells cannot merge by their stamps, and are set aside as orphans:
-//! - An increment of a count that the other side has merged into a sum, or deleted. A count stores only its total. If
-//!   ours is 7 and the peer's sum includes an earlier version of it, nothing says how much of the 7 is new.
-//! - A sum of ours of which the peer may have seen only some parts.
-//! - A write to a whole key that would remove only some of a sum or of a stream.
-//! - A late write that [`Ledger::can_merge`] refuses.
-//! - A left-out replica's collected delete, if the key is a stream or late writes cannot merge.
-//! - The other new cells of a key whose write to the whole key is an orphan.
+//! Most cells merge by their stamps. The following cannot, and are set aside as orphans:
+//!
+//! 1. A new version of a count, if the other side has merged an earlier version into a sum, or has deleted it. Say that
+//!    our count is 7. Nothing says whether the peer's sum includes 2 or 5 of those, so it is unknown how much to add.
+//! 2. A sum of ours, if the peer may have seen some of its counts but not all.
+//! 3. A write to the whole key, if the peer has a later sum or later cells of a stream. The write cannot take the older
+//!    increments out of the sum, and would leave only a fragment of the stream.
+//! 4. A late write that `Ledger::can_merge` refuses.
+//! 5. A left-out replica's collected delete, if late writes cannot merge or the delete would leave a fragment of a
+//!    stream.
+//! 6. All our other new cells of the key, if our write to the whole key is an orphan.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +41,8 @@ pub(super) enum CellDisposition {
     Keep,
     /// The cell is removed, because the peer has seen it and no longer holds it.
     Remove,
-    /// The cell is dropped without effect, and the peer's cells apply instead.
+    /// The cell is dropped without becoming an orphan, because it adds nothing to the peer's cells. The key takes the
+    /// peer's content.
     Redundant,
     /// The peer's cell needs a new tombstone: this replica has deleted it, but holds no cell that supersedes it.
     NeedsTombstone,
@@ -56,12 +64,14 @@ pub(super) struct Sides<'a> {
     latest_stream_stamp: Option<Stamp>,
     /// The stamp of the latest sum that only the peer has.
     latest_sum_stamp: Option<Stamp>,
-    /// The `fold_group` of each of this replica's sums and set members, if it has a fold that the peer lacks.
+    /// The `fold_group` of each of our sums and set members, which a fold may have made from several cells. Empty
+    /// unless this replica has applied a fold that the peer has not.
     folded_groups: BTreeSet<Field>,
 }
 
-/// Returns a name that is equal for all cells that a fold may merge into one: the adds of one set member, or all counts
-/// of a key. Other cells keep their field name.
+/// Returns a name that is equal for all cells that a fold may merge into one. A set member has one cell for each origin
+/// that added it, and a counter has one count for each origin, so their name is the field without the origin. For any
+/// other cell it is the field itself.
 fn fold_group(cell: &CellWrite) -> Field {
     match role::role_of(&cell.key, &cell.field) {
         Role::Set | Role::Count => Field::new(role::set_prefix_of(&cell.field)),
@@ -97,8 +107,9 @@ impl<'a> Sides<'a> {
         mut only_ours: Vec<Stamped>,
         mut only_theirs: Vec<Stamped>,
     ) -> Self {
-        // The peer purges a purgeable key when our writes to it arrive. So if we have a new write, treat the key as
-        // purged there already.
+        // The peer may have declared this key purgeable: the key has expired, and the peer drops its old cells as soon
+        // as it is written again. If we bring a new write, that is about to happen. So plan as if the peer had dropped
+        // them already.
         let is_written =
             !key.is_reserved() && only_ours.iter().any(|(_, dot, _)| !join.theirs.contains(*dot));
         if is_written && join.is_purgeable(shared.iter().chain(&only_theirs)) {
@@ -111,6 +122,7 @@ impl<'a> Sides<'a> {
         let may_be_fold_result = |cell: &&CellWrite| {
             role::is_merged(cell) || is_live(cell) && role::role_of(key, &cell.field) == Role::Set
         };
+        // `unshared_fold` is this replica's fold, if the peer has not applied it.
         let ours = shared.iter().chain(&only_ours).filter(|_| join.unshared_fold.is_some());
         Self {
             has_unseen_cells: unseen().next().is_some(),
@@ -138,21 +150,24 @@ impl<'a> Sides<'a> {
         self.shared.iter().chain(&self.only_theirs)
     }
 
-    /// Whether this replica may lack a cell of the peer only because its own fold has merged it into another.
+    /// Whether our own fold may have merged this cell of the peer into another cell. If so, its absence here does not
+    /// prove that it was deleted.
     pub(super) fn may_be_folded(&self, cell: &CellWrite) -> bool {
         self.folded_groups.contains(&fold_group(cell))
     }
 
-    /// Returns the disposition of each cell that only this replica holds, and of each delete that only this replica
-    /// made and whose tombstone it has collected.
+    /// Returns the disposition of each cell that only this replica stores. The result also has the peer's cells that
+    /// must be deleted although no tombstone for them is stored here.
     pub(super) fn dispositions(&self) -> Vec<(Stamped, CellDisposition)> {
         let mut all: Vec<_> =
             self.only_ours.iter().map(|it| (it.clone(), self.disposition(it))).collect();
+        // A reserved key has the cluster's own data, such as the roster. The rules below are only for clients' keys.
         if self.key.is_reserved() {
             return all;
         }
-        // A collected delete gets a new tombstone if late writes can merge, and is otherwise set aside. A delete of a
-        // stream is always set aside, because it could leave the stream incomplete.
+        // A collected delete is written again as a new tombstone. It becomes an orphan instead if late writes cannot
+        // merge, or if the key is a stream with other live cells at the peer, because only a fragment of that stream
+        // would remain.
         let merges_late_writes = self.join.trust.left_out.is_some_and(Ledger::merges_late_writes);
         let for_collected_delete = if merges_late_writes && self.latest_stream_stamp.is_none() {
             CellDisposition::NeedsTombstone
@@ -166,13 +181,14 @@ impl<'a> Sides<'a> {
             })
         };
         if has_whole_key_write(CellDisposition::Orphan) {
-            // Later cells depend on the write to the whole key, so they become orphans with it.
+            // Our other new cells were written on top of that write, so they are set aside with it.
             let staying =
                 all.iter_mut().filter(|(_, disposition)| *disposition == CellDisposition::Keep);
             staying.for_each(|(_, disposition)| *disposition = CellDisposition::Orphan);
         } else if has_whole_key_write(CellDisposition::Keep) && !self.has_unseen_cells {
-            // Our write to the whole key has replaced the parts of the peer's sum. But the peer's fold gave the sum a
-            // later stamp than that write has, so the sum would survive without a tombstone.
+            // Say that we ran `SET` on a counter, and the peer meanwhile folded the counts that the `SET` replaced into
+            // a sum. The fold may have given the sum a later stamp than the `SET` has, so that the old increments would
+            // survive the merge. We have seen all that is in the sum, so delete it with a tombstone.
             let store = self.join.state.store();
             let sums = self.only_theirs.iter().filter(|(stamp, dot, cell)| {
                 role::is_merged(cell) && !store.would_lose(*stamp, dot.seq, cell)
@@ -185,15 +201,16 @@ impl<'a> Sides<'a> {
     /// Decides on a cell that only this replica holds.
     fn disposition(&self, version: &Stamped) -> CellDisposition {
         let (Join { theirs, unshared_fold, trust, .. }, (stamp, dot, cell)) = (self.join, version);
-        // First the sums of a fold that only this replica has applied.
+        // A sum from a fold that only this replica has applied must not be added to counts that it already includes.
         if unshared_fold.is_some() && role::is_merged(cell) && self.has_parts_of(cell) {
             return CellDisposition::Redundant;
         }
         if let Some(fold) = unshared_fold
             .filter(|fold| role::is_merged(cell) && fold.is_known_to(theirs.vector, theirs.fold))
         {
-            // The peer knows origins that this fold has dropped, so it may have seen parts of this sum. If it has seen
-            // all of them, its cells replace the sum. Otherwise it is unknown how much of the sum is new.
+            // The peer knows origins that our fold has dropped, so it may have seen counts that went into this sum. It
+            // has seen all of them if it has applied the previous fold and has every dot that our fold dropped. Its
+            // cells then replace the sum. Otherwise it is unknown how much of the sum is new to the peer.
             let has_previous = fold.parameters.previous.is_none_or(|it| theirs.has_applied(it));
             return if has_previous && theirs.covers(&fold.parameters.dropped) {
                 CellDisposition::Redundant
@@ -205,7 +222,8 @@ impl<'a> Sides<'a> {
             return CellDisposition::Remove;
         }
         if self.key.is_reserved() {
-            // Members below wire level 23 accept no cells of a dropped origin.
+            // A reserved key has no orphans. Its new cells are kept, except that members below wire level 23 would
+            // reject a cell whose origin the peer's fold has dropped.
             let is_refused =
                 self.join.has_dropped(*dot) && self.join.state.level().get() < LEVEL_23;
             return if is_refused { CellDisposition::Remove } else { CellDisposition::Keep };
@@ -218,8 +236,11 @@ impl<'a> Sides<'a> {
                 their_cell.field.is_whole_key() && their_stamp > stamp
             })
         };
-        // A write to the whole key supersedes only older cells. A later sum may include increments that the write
-        // should have removed, and a later part of a stream would survive without the rest.
+        // A write to the whole key supersedes only cells with older stamps, which can leave a wrong value in two cases:
+        // - The peer has a later sum, and cells that we have not seen. The sum may mix increments that the write should
+        //   remove with new ones that should stay.
+        // - The peer has later cells of a stream, which would survive without the stream's older cells. That is no
+        //   concern if the peer has itself replaced or deleted the whole key after our write.
         let leaves_partial_value = role::covers_older_cells(&cell.field)
             && (self.latest_sum_stamp > Some(*stamp) && self.has_unseen_cells
                 || self.latest_stream_stamp > Some(*stamp) && !is_replaced());
@@ -229,8 +250,8 @@ impl<'a> Sides<'a> {
         let is_lone_end_marker = Role::of(&cell.field) == Role::EndMarker
             && !self.only_ours.iter().any(|(.., it)| is_live(it));
         if leaves_partial_value && is_lone_end_marker {
-            // An end marker without a new value only removes data that has expired here, so there is nothing to set
-            // aside.
+            // All that we bring is the fact that the key expired here, with no new value. An operator would have
+            // nothing to apply, so drop the marker instead of making it an orphan.
             return CellDisposition::Redundant;
         }
         if leaves_partial_value || trust.left_out.is_some_and(is_unmergeable_late_write) {
@@ -240,13 +261,14 @@ impl<'a> Sides<'a> {
         }
     }
 
-    /// Whether the peer's counts add up to the local `sum`, and this replica has seen them all. The sum is then
-    /// redundant.
+    /// Whether our `sum` equals the total of the counts that only the peer stores. Our fold has then merged just those
+    /// counts, and the sum is redundant. Returns false if the peer has a cell that we have not seen, or if only we have
+    /// a write to the whole key.
     fn has_parts_of(&self, sum: &CellWrite) -> bool {
         let amount = |cell: &CellWrite| cell.content.value().map_or(0, role::count_sum);
         let our_other_cells =
             || self.only_ours.iter().map(|(.., cell)| cell).filter(|cell| cell.field != sum.field);
-        // A count of the peer that we hold in another version was not merged into the sum.
+        // If we store another version of one of the peer's counts, our fold has not merged that count.
         let is_part = |cell: &&CellWrite| {
             role::is_count(cell) && our_other_cells().all(|ours| ours.field != cell.field)
         };
@@ -256,8 +278,9 @@ impl<'a> Sides<'a> {
             && parts.reduce(i64::wrapping_add) == Some(amount(sum))
     }
 
-    /// Whether the peer may have merged an earlier version of our count into a sum, or deleted it and collected the
-    /// tombstone. It is then unknown which part of the count is new.
+    /// Whether our count may include increments that the peer has already merged into a sum, or has deleted with a
+    /// tombstone that it has since collected. Merging the count would then add those increments twice, or bring them
+    /// back.
     fn has_unknown_part(&self, version: &Stamped) -> bool {
         let (stamp, dot, cell) = version;
         if let Some((.., theirs)) =
@@ -266,6 +289,7 @@ impl<'a> Sides<'a> {
             // The peer still has a live version of the count, so the two merge as usual unless that version is a sum.
             return role::is_merged(theirs);
         }
+        // The count's owner is the origin whose increments it stores. `count_start` is the stamp of the first of them.
         let owner = role::owner(&cell.key, &cell.field);
         let is_dropped = owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
         let count_start = role::floor(Role::Count, *stamp, &cell.content);
@@ -275,19 +299,25 @@ impl<'a> Sides<'a> {
         });
         let may_be_deleted =
             owner == Some(dot.origin) && !is_covered && self.join.has_unseen_deletes;
+        // Neither a sum nor a delete matters if the peer has certainly never seen any version of the count.
         (is_dropped && self.latest_sum_stamp.is_some() || may_be_deleted)
             && !self.join.is_new_count(version)
     }
 
-    /// Recreates tombstones for the peer's cells that a left-out replica has deleted, if it has collected the original
-    /// tombstones.
+    /// Returns a tombstone for each cell of the peer that this replica has deleted, if the original tombstone has been
+    /// collected here.
+    ///
+    /// Only a left-out replica needs these, because its causal context deletes nothing in a join (see `Trust`). A
+    /// damaged replica gets none, because it may have lost a cell rather than deleted it.
     fn collected_deletes(&self) -> impl Iterator<Item = Stamped> {
         let Join { state, trust, .. } = self.join;
-        // An expired key needs no tombstones, unless it was written again and its old TTL would hide that write.
+        // If the key has expired at the peer, its cells are invisible and need no tombstones. But they do if we bring a
+        // new write, which the old TTL would otherwise hide.
         let is_expired = has_expired(self.theirs(), state.wall())
             && self.only_ours.iter().all(|(_, dot, _)| self.join.theirs.contains(*dot));
         let needs_tombstones = trust.left_out.is_some() && !trust.is_damaged && !is_expired;
-        // The cell was seen here and is gone, and nothing that is still stored here supersedes or contains it.
+        // A cell was deleted here if this replica has seen it and no longer stores it, and neither a newer cell nor a
+        // fold explains why it is gone.
         let is_deleted = move |(stamp, dot, cell): &&Stamped| {
             needs_tombstones
                 && is_live(cell)
@@ -305,16 +335,21 @@ impl<'a> Sides<'a> {
         })
     }
 
-    /// Whether a count of the peer that is new here certainly includes increments that a collected delete has removed.
+    /// Whether a count of the peer certainly includes increments that a collected delete has removed here.
+    ///
+    /// For example, origin A's count is 5 when this replica deletes the key, and the tombstone is later collected. A
+    /// has not seen the delete, and increments its count to 7. Merging that version would bring back the deleted 5.
     pub(super) fn has_deleted_part(&self, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
         let (state, count_start) =
             (self.join.state, role::floor(Role::Count, stamp, &cell.content));
-        // This replica has seen the count's first version if it holds that origin's dots without a gap up to the
-        // count's start.
+        // `count_start` is the stamp of the count's first version. This replica has all of the origin's dots up to
+        // `seq`. If a stored cell among them has that stamp or a later one, the first version was among them too.
         let has_seen_first = || {
             let seq = state.vector().origin(dot.origin)?.dense();
             Some(state.store().latest_up_to(Dot { seq, ..dot })? >= count_start)
         };
+        // The count is new here, although an earlier version was seen. No stored cell explains why that version is
+        // gone, and the peer has not seen all the deletes that were collected here.
         is_live_count(cell)
             && role::owner(&cell.key, &cell.field) == Some(dot.origin)
             && !state.context().contains(dot)
@@ -329,7 +364,8 @@ impl<'a> Sides<'a> {
 }
 
 impl Join<'_> {
-    /// Whether the peer has declared the key with these cells purgeable.
+    /// Whether the peer has declared the key with these cells purgeable: the key expired no later than the declared
+    /// time, and the declared dots include all its cells.
     fn is_purgeable<'c>(&self, mut cells: impl Iterator<Item = &'c Stamped> + Clone) -> bool {
         has_expired(cells.clone(), self.purgeable.until)
             && cells.all(|(stamp, dot, _)| self.purgeable.dots.includes(*stamp, *dot))
@@ -340,10 +376,12 @@ impl Join<'_> {
         self.theirs.fold.is_some_and(|fold| fold.drops(dot.origin))
     }
 
-    /// Whether the last switch to strong mode completed without this cell, which the peer has not seen.
+    /// Whether the last switch to strong mode completed without this cell, which the peer has not seen. A count is
+    /// judged by the stamp of its first increment (`role::floor`).
     fn has_missed(&self, ledger: &Ledger, (stamp, dot, cell): &Stamped) -> bool {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
-        // Without a peer, a cell that this replica's own fold holds does not count as missed.
+        // A replica that found no peer continues with its own data. The dots that its own fold has recorded for dropped
+        // origins then do not count as late.
         let is_folded = self.has_no_peer && self.state.fold_holds(*dot);
         !ledger.admits(floor, *dot) && !is_folded
     }

@@ -1,14 +1,16 @@
 //! Decides in the handshake whether this replica gossips with a peer, joins its data or refuses it.
 //!
-//! When a link comes up, each side sends its incarnation, its digest and the other's [`Clearance`], which says whether
-//! it accepts the other's data. No data is sent or accepted until the peer is *cleared*, which requires that
-//! - its incarnation is current: it has not been retired, and no later one is known;
-//! - it holds everything up to this node's *horizon*, where tombstones were collected, or it requests a full copy;
-//! - its entry, with its current origin, is in the roster.
+//! When a link comes up, each side sends its incarnation, its digest, and the [`Clearance`] that it gives the other:
+//! whether it accepts the other's data, and if not, why. A node sends no data to a peer, and accepts none from it,
+//! until all of these are true:
+//! - The peer's incarnation is current: it has not been retired, and no later one is known.
+//! - The peer has all dots up to this node's horizon, or requests a full copy. Otherwise it may have missed a delete
+//!   whose tombstone this node has collected, and would bring the deleted value back.
+//! - The roster has the peer's entry, with its current origin.
 //!
 //! So a node sends writes only to members. A node that requests a full copy (`Handshake::filling`) sends no data on
-//! that link, and joins the copy with its own data (`join`). If neither node holds the other's horizon, each joins the
-//! other's data, and the node with the lower `Roster::rank` begins.
+//! that link, and joins the copy with its own data (`join`). If each node lacks part of the other's horizon, each joins
+//! the other's data, and the node with the lower `Roster::rank` begins.
 //!
 //! A gossip message is accepted only under the sender's current origin. Those of earlier incarnations are ignored.
 
@@ -24,7 +26,8 @@ use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::switch::Start;
 
 impl Roster {
-    /// Decides a peer's clearance from its handshake. `holds_horizon` says whether the peer holds this node's horizon.
+    /// Decides a peer's clearance from its handshake. `holds_horizon` says whether the peer has all dots up to this
+    /// node's horizon.
     pub(crate) fn clearance(
         &self,
         peer: NodeId,
@@ -48,7 +51,8 @@ impl Roster {
             .is_some_and(|latest| latest != origin)
     }
 
-    /// Builds the next handshake for a live peer. The caller fills in the fields about the consistency mode.
+    /// Builds the next handshake for a peer, or returns `None` if there is no link to it. The caller fills in the
+    /// fields about the consistency mode.
     pub(crate) fn handshake_for(
         &mut self,
         state: &Replicated,
@@ -84,14 +88,18 @@ impl Roster {
         })
     }
 
-    /// Whether the roster does not list this incarnation yet.
+    /// Whether the roster does not list this node's current incarnation yet.
     pub(crate) fn lacks_own_entry(&self, state: &Replicated) -> bool {
         self.own_entry_dot.is_none()
             && self.active(state.config().node) != Some(state.config().origin)
     }
 
-    /// Whether this node must rewrite its entry for a peer that does not know it. `peer_lamport` is the peer's Lamport
-    /// counter.
+    /// Whether this node must write its entry again, after a peer has given it the clearance `Unknown`. `peer_lamport`
+    /// is the peer's Lamport counter.
+    ///
+    /// The peer may simply not have received the entry yet, and then no rewrite is needed. But the entry may also have
+    /// lost there to one with a higher stamp, which another member wrote to retire this node. Only a new entry can win
+    /// against that.
     pub(crate) fn must_enroll(
         &self,
         state: &Replicated,
@@ -100,18 +108,18 @@ impl Roster {
         peer_lamport: Lamport,
     ) -> bool {
         let own_stamp = self.own_entry_dot.and_then(|dot| state.store().stamp(dot));
-        // An entry with an earlier epoch or counter than the peer's may lose to an entry that another member has
-        // written for this node since.
+        // The peer may have a higher stamp for this node if its epoch or counter is ahead of our entry's.
         let is_outdated =
             |stamp: Stamp| (stamp.epoch, stamp.lamport) < (state.epoch(), peer_lamport);
-        // An entry with the same counter as the peer's may lose too, so it is rewritten a limited number of times.
+        // With equal counters it may too, because the origin then decides. Rewrite only a few times per link in that
+        // case: a peer with a full roster would answer `Unknown` forever.
         let is_tie = own_stamp
             .is_some_and(|stamp| (stamp.epoch, stamp.lamport) == (state.epoch(), peer_lamport));
         let retries_tie = is_tie && gossip.count_tie(peer);
-        // A leaving node is `Unknown` to every peer that has learned of its leaving, and must not rewrite its entry for
-        // them. Such a peer accepts nothing from it but the entry in its handshake. Each rewrite uses a new dot, so a
-        // peer that missed one would be left with a gap, and could never confirm that it holds all of this node's
-        // writes.
+        // Once this node's entry says that it has left, every peer that has the entry answers `Unknown`. That is
+        // expected, and a rewrite would do harm. Such a peer accepts nothing from this node but the entry in its
+        // handshake, and each rewrite takes a new dot. If the peer missed one of them, the gap would never be filled,
+        // and the peer could never confirm that it has all of this node's writes.
         let has_announced_leave = self.leaving && own_stamp.is_some();
         !has_announced_leave && (own_stamp.is_none_or(is_outdated) || retries_tie)
     }

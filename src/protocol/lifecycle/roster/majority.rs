@@ -1,11 +1,12 @@
 //! Decides which side of a network partition may act for the cluster, for example to retire a member.
 //!
 //! A member that shuts down cleanly, while it is linked with a majority of the others, *rests*: it no longer counts
-//! towards majorities. Otherwise nodes that took part briefly and were stopped could outnumber the members that stay.
+//! towards majorities. Suppose that A and B run all the time, and that C, D and E each took part briefly and were
+//! stopped. Without resting, A and B would be only two of five, and could not act.
 //!
-//! The member keeps resting after a restart, until it is linked with a majority of the members that count. So resting
-//! does not give two sides a majority: a member that one side leaves out of the total does not add to the other side's
-//! count either.
+//! Now suppose that C, D and E start again while they are cut off from A and B. If they counted again at once, they
+//! would be three of five, and both sides would have a majority. So a member keeps resting after a restart, until it is
+//! linked with a majority of the members that do not rest.
 //!
 //! Source: Jajodia and Mutchler 1990, "Dynamic Voting Algorithms for Maintaining the Consistency of a
 //! Replicated Database".
@@ -20,6 +21,7 @@ use crate::protocol::state::Replicated;
 /// Whether this node counts towards majorities.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Rest {
+    /// The node does not rest.
     #[default]
     Counts,
     /// The node is shutting down, and rests.
@@ -29,7 +31,7 @@ pub(super) enum Rest {
 }
 
 impl Roster {
-    /// Whether a member's entry says that it rests.
+    /// Whether a member's roster entry says that it rests.
     pub(crate) fn rests(&self, node: NodeId) -> bool {
         self.declaration(node).is_some_and(|it| it.is_resting)
     }
@@ -41,36 +43,39 @@ impl Roster {
         Tally::of(members, |node| self.rests(node), is_in).is_majority()
     }
 
-    /// Whether this node and its peers are a majority, apart from the members in `without`.
+    /// Whether this node and its linked peers are a majority. Ignores the members in `without`.
     pub(crate) fn is_linked_to_majority(
         &self,
         state: &Replicated,
         gossip: &Gossip,
         without: &[NodeId],
     ) -> bool {
-        // Only the entry of a peer's present incarnation tells whether it rests.
+        // A peer may have begun to rest since it wrote the roster entry that this node has. So it counts as linked only
+        // if that entry is from its present incarnation.
         let is_current = |node| self.active(node).is_some_and(|it| self.is_incarnation(node, it));
         self.is_majority(without, |node| {
             node == state.config().node || gossip.peers().live(node).is_some() && is_current(node)
         })
     }
 
-    /// Starts resting at a shutdown, if this node is linked with a majority of the remaining members. Returns whether
-    /// its entry must be rewritten.
+    /// Starts resting at a shutdown, if this node is linked with a majority of the remaining members. The last member
+    /// that counts never rests. Returns whether this node's roster entry must be rewritten.
     pub(crate) fn begin_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let own = state.config().node;
         let is_other_counting = self.actives().any(|(node, _)| node != own && !self.rests(node));
         let begins = self.rest == Rest::Counts
             && is_other_counting
             && self.is_linked_to_majority(state, gossip, &[own]);
-        // A node that is still resting from its last run must not stop resting during the shutdown.
+        // A node that still rests from its last run becomes `Stopping` too, so that `end_rest` cannot end its rest
+        // during the shutdown.
         if begins || self.rest == Rest::Returned {
             self.rest = Rest::Stopping;
         }
         begins
     }
 
-    /// Stops resting once this node is linked with a majority. Returns whether its entry must be rewritten.
+    /// Stops resting once this restarted node is linked with a majority. Returns whether its roster entry must be
+    /// rewritten.
     pub(crate) fn end_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let ends = self.rest == Rest::Returned
             && state.may(Duty::Membership)

@@ -2,10 +2,10 @@
 //!
 //! A node that restarts without its data directory has a new identity. Its old identity would block tombstone
 //! collection and count towards every majority, so the new node retires it. Retiring a member by mistake loses nothing:
-//! the member rejoins with the writes that only it had.
+//! when that member returns, it rejoins and brings the writes that only it had.
 //!
-//! A node recognizes a predecessor by its name and its `Site`: its address and the path of its data directory. The port
-//! in a site is 0 if the system picks it.
+//! A node recognizes a predecessor by its name and its `Site`. A site consists of the node's address and a hash of the
+//! path of its data directory. The port in that address is 0 if the system picks the port.
 
 use super::Roster;
 use crate::protocol::gossip::Gossip;
@@ -14,11 +14,15 @@ use crate::protocol::state::Replicated;
 use crate::protocol::wire::declaration::Site;
 
 impl Roster {
-    /// Lists the unlinked members, in any state, that had this node's name and `site`.
+    /// Lists this node's predecessors. They are the members, whether active or not, that have no link to this node and
+    /// match it in one of these ways:
+    /// - They have both its name and its `site`.
+    /// - This node has a new identity (`is_new`), and they have its name or its address. An address counts only if it
+    ///   has a fixed port.
     ///
-    /// A matching name or address alone is enough only if this node has a new identity (`is_new`). An attribute that a
-    /// linked member shares is ignored, because it identifies no node: cloned machines have one host name, and
-    /// containers on several hosts have one address.
+    /// A way of matching is not used if a linked peer matches in that way too, because it then identifies no single
+    /// node. For example, cloned machines have the same host name, and containers on several hosts may have the same
+    /// address.
     pub(crate) fn predecessors(
         &self,
         state: &Replicated,
@@ -34,8 +38,8 @@ impl Roster {
             |node| has_port && site_of(node).is_some_and(|it| it.address == site.address);
         let same_site = |node| same_name(node) && site_of(node) == Some(site);
         let is_unique = |same: &dyn Fn(NodeId) -> bool| !gossip.peers().ids().any(same);
-        // In-memory nodes on ephemeral ports of one machine all have the same site. It still counts for them, because
-        // no network partition can separate them.
+        // In-memory nodes on ephemeral ports of one machine all have the same site, so a linked peer may well share it.
+        // Match by site anyway. No network partition can separate such nodes, so one without a link has really stopped.
         let by_site = is_unique(&same_site) || !has_port && site.directory.is_none();
         let by_name = is_new && is_unique(&same_name);
         let by_address = is_new && is_unique(&same_address);
@@ -49,15 +53,17 @@ impl Roster {
             .collect()
     }
 
-    /// Whether `node`, which the node at `site` replaces, may still have its data. It has none if it kept nothing on
-    /// disk, or if it ran at this same site, whose directory now belongs to the new node.
+    /// Whether the predecessor `node` may return with its data, so that the cluster should keep a backlog for it. It
+    /// cannot if it kept nothing on disk. Nor can it if it ran at `site`, the new node's site, because that directory
+    /// now belongs to the new node.
     pub(crate) fn may_return(&self, node: NodeId, site: Site) -> bool {
         let theirs = self.declaration(node).and_then(|it| it.site);
         theirs.is_none_or(|it| it.directory.is_some() && it != site)
     }
 
-    /// Returns the members among `nodes` that must be retired now: the active ones. Returns `None` if there are some,
-    /// but their retirement must wait until this node is linked with a majority of the other members.
+    /// Returns the members among `nodes` that this node must retire now: the active ones. Returns `None` if there are
+    /// some, but this node must wait, because it and its linked peers are not yet a majority of the members outside
+    /// `nodes`.
     pub(crate) fn replaceable(
         &self,
         state: &Replicated,

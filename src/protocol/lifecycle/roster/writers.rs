@@ -1,8 +1,14 @@
-//! Maps an origin to the member that wrote under it, also after restarts and folds.
+//! Maps an origin to the member that wrote under it, also after restarts and folds. The mapping is used only to show
+//! member names to people.
 //!
-//! Every start takes a new origin. A member's roster entry lists its latest 8 origins in `Member::former`, but only
-//! those under which it connected to a peer. So a node also keeps its incarnation numbers in its journal, and declares
-//! their origins in its next entry as `past_origins`. The mapping is used only to show member names to people.
+//! A node takes a new origin at every start, so an old cell rarely has its writer's current origin. Earlier origins are
+//! found in three lists:
+//! - `Member::former`, in a member's roster entry, has its latest 8 earlier origins. It lacks those under which the
+//!   member never connected to a peer.
+//! - `ended_incarnations` has the numbers of this node's own earlier incarnations, from which their origins are
+//!   derived. The node keeps them in its journal.
+//! - `past_origins`, also in the roster entry, has the member's earlier origins that `Member::former` lacks. That is
+//!   how its peers learn of them.
 
 use super::Roster;
 use crate::protocol::model::id::{NodeId, Origin};
@@ -13,8 +19,8 @@ use crate::protocol::wire::record::{Append, Begin};
 /// The number of recent origins that are always kept, because their writes may be among the recent conflicts.
 const RECENT_ORIGINS: usize = 24;
 
-/// Older origins are kept while the store has one of their cells, up to this many in total. Each takes 9 bytes of a
-/// handshake.
+/// An origin that is older than those is kept only while the store has one of its cells. This is the limit for recent
+/// and older origins together, because each takes 9 bytes of a handshake.
 const PAST_ORIGINS_MAX: usize = 128;
 
 impl Roster {
@@ -50,13 +56,14 @@ impl Roster {
         &self.ended_incarnations
     }
 
-    /// Writes the ended incarnations to a snapshot, which replaces the journal records of their starts.
+    /// Writes a `Begin` record for each ended incarnation to a snapshot. The snapshot replaces the part of the journal
+    /// that had the original records.
     pub(crate) fn export_ended(&self, append: &mut Append) {
         self.ended_incarnations.iter().for_each(|&incarnation| append.begin(Begin { incarnation }));
     }
 
-    /// Chooses the past origins that this node's next entry declares: all its known origins except the current one and
-    /// those in `Member::former`. Entries have that list from wire level 26.
+    /// Computes `past_origins` for this node's next roster entry: all its known origins except the current one and
+    /// those in `Member::former`. Does nothing below wire level 26, where entries have no such list.
     pub(crate) fn update_past_origins(&mut self, state: &Replicated) {
         if state.level().get() < LEVEL_26 {
             return;
@@ -89,7 +96,8 @@ impl Roster {
     }
 }
 
-/// Applies `RECENT_ORIGINS` and `PAST_ORIGINS_MAX` to a list that is ordered oldest first.
+/// Shortens a list that is ordered oldest first. Keeps the last `RECENT_ORIGINS` items, and the older ones whose origin
+/// still has a cell in the store. Of these, keeps the last `PAST_ORIGINS_MAX`.
 fn prune<T: Copy>(past: &mut Vec<T>, state: &Replicated, origin: impl Fn(T) -> Origin) {
     let recent = past.split_off(past.len().saturating_sub(RECENT_ORIGINS));
     past.retain(|it| state.store().has_cells_by(origin(*it)));
@@ -107,8 +115,9 @@ mod tests {
     use crate::protocol::shard::Shard;
     use crate::protocol::wire::boundary::Output;
 
-    /// An origin with a cell in the store keeps its member's name through 200 incarnations that write nothing, of which
-    /// only the recent ones keep theirs. After 199 more that each write a key, only the last `PAST_ORIGINS_MAX` do.
+    /// The first incarnation writes a key, and the next 200 write nothing. The first origin still maps to the node's
+    /// name, but of the 200 only the recent ones do. After 199 more incarnations that each write a key, only the last
+    /// `PAST_ORIGINS_MAX` origins map to the name.
     #[test]
     fn past_origins_are_bounded_and_those_without_data_go_first() {
         let mut shard = Shard::new(Config::new(NodeId(1), Origin::of(NodeId(1), 1), 1));

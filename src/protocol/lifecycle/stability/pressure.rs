@@ -1,11 +1,12 @@
 //! Frees deleted and expired keys sooner under memory pressure.
 //!
-//! Purging such keys needs every active member (`stability`, `expiry`). So near the memory limit, a majority retires an
-//! absent member after seconds instead of `retire_after`. The keys are then purged, unless they fit into the `backlog`
-//! for that member.
+//! Tombstones and expired keys (*garbage*) can be freed only once every active member has confirmed them (see
+//! `stability` and `expiry`). While a member is down they pile up, and could fill the memory before `retire_after` has
+//! passed. So near the memory limit, a node that is linked to a majority retires the absent member much sooner. The
+//! garbage is then freed, unless it is small enough to be kept as that member's backlog.
 //!
-//! A node that evicts at its limit creates a tombstone for every write. It therefore collects tombstones without
-//! waiting for gossip rounds.
+//! A node that evicts keys at its limit creates a tombstone for every write. Normally it learns what its peers have
+//! from the reports in gossip rounds. Near the limit it asks them directly, and collects more often.
 
 use std::time::Duration;
 
@@ -15,17 +16,18 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::notice::Notice;
 
-/// The percentage of the memory limit from which absent members are retired. The remaining memory absorbs writes until
-/// the purge is done.
+/// The percentage of the memory limit from which absent members are retired early. The remaining memory takes new
+/// writes until the garbage is freed.
 const RETIRE_PERCENT: usize = 75;
 
-/// How long a member may be unlinked under pressure, if a purge would free much: long enough to dial it again.
+/// How long a member may be absent under pressure if there is much garbage: long enough to dial it again.
 const ABSENCE_MAX: Duration = Duration::from_secs(2);
 
-/// How long a member may be unlinked when memory is full but a purge would free little: long enough for a restart.
+/// How long a member may be absent if memory is full but there is little garbage: long enough for a restart.
 const RESTART_TIME: Duration = Duration::from_secs(60);
 
-/// Below the limit, a retirement is worth its cost only if at least one in this many cells can be purged.
+/// There is much garbage if at least one in this many cells is garbage. With less, a retirement frees so little that it
+/// is worth its cost only once memory is full.
 const GARBAGE_RATIO: usize = 16;
 
 /// From this percentage of the memory limit, an evicting node requests all peers' reports and collects tombstones every
@@ -49,8 +51,8 @@ impl Collection {
         }
     }
 
-    /// Whether to retire a member that has been absent for `absence`, because the data kept for it is about to stop
-    /// writes. If so, records that and emits a warning.
+    /// Whether to retire a member that has been absent for `absence`, because the garbage kept for it is about to fill
+    /// the memory. If so, emits a warning. Returns true only once for a member, until it has linked again.
     pub(crate) fn should_retire_for_memory(
         &mut self,
         state: &mut Replicated,
@@ -72,14 +74,14 @@ impl Collection {
         true
     }
 
-    /// Returns how long a member may be absent at the current memory pressure, or `None` without pressure.
+    /// Returns how long a member may be absent at the current memory use, or `None` if that is no reason to retire it.
     fn absence_max(&self, state: &Replicated) -> Option<Duration> {
         if !state.uses_percent_of_limit(RETIRE_PERCENT) {
             return None;
         }
         // `keys_live` includes expired keys that are not purged yet, and `keys_shown` does not.
         let expired = state.store().keys_live() - state.store().keys_shown(state.wall());
-        // Count the cells that a purge would free. An expired key has at least two: its value and its expiry time.
+        // Count the cells of garbage. An expired key has at least two: its value and its expiry time.
         let garbage = state.store().tombstones() + 2 * expired;
         if garbage * GARBAGE_RATIO >= state.store().cells() {
             Some(ABSENCE_MAX)
