@@ -26,10 +26,12 @@
 //! There are two kinds of time. In this file, parameters named `now` are the caller's real time, which also dates the
 //! reported states. All timeouts use `Membership::local_now`, which omits the time in which this node did not run.
 //!
-//! Invariants: what a datagram says about a third node changes only that node's state in SWIM, and only if it names an
-//! identity that the node has sent us itself. So a lying peer can trigger pings, but cannot mark a node that answers us
-//! as down, invent members or take over an identity. All maps hold only nodes that were linked, at most `PEERS_MAX`.
-//! The same inputs give the same outputs.
+//! Invariants:
+//! - If peer A's datagram says something about node B, that changes only B's state in SWIM. It is ignored unless it
+//!   names an identity that B has sent to this node itself. So a lying peer can trigger pings, but cannot mark a node
+//!   that answers us as down, invent members or take over an identity.
+//! - All maps contain only nodes that were linked, at most `PEERS_MAX`.
+//! - The same inputs give the same outputs.
 //!
 //! Out of scope: which nodes belong to the cluster (see the roster), and nodes without links.
 
@@ -71,8 +73,8 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 const REFUTE_WITHIN: Duration = Duration::from_millis(600);
 /// A peer without a link is down after this long, unless SWIM reports it alive.
 const UNLINKED_AFTER: Duration = Duration::from_secs(1);
-/// How long this node watches another neighbour after the current one has refuted our suspicion. Such a neighbour
-/// answers other nodes but not us. If its link is cut, QUIC will close it.
+/// How long this node stops watching a neighbour that has refuted our suspicion through other nodes. It watches the
+/// next one instead. Such a neighbour is alive, but does not answer us. If its link is cut, QUIC will close it.
 const WATCH_BACKOFF: Duration = Duration::from_secs(60);
 /// How often this node announces itself to linked peers that SWIM does not know or considers dead.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -285,6 +287,7 @@ impl Membership {
         output: &mut MembershipOutput,
     ) {
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.linked) else { return };
+        // The local clock may run slower than real time (see `clock`), so scale `ago` to it.
         if peer.on_packet(self.local_now, ago / self.clock.slowdown())
             && peer.set_state(PeerState::Up, now)
         {
@@ -493,8 +496,8 @@ impl Membership {
             // An unlinked peer that SWIM reports alive needs no timer until that changes.
             let is_alive_in_swim = peer.swim.is_some_and(|view| view.state == foca::State::Alive);
             let down_at = since + peer.excused_silence() + UNLINKED_AFTER * timeout_factor;
-            // Wake first when the silence may start a roll call (see `health`). After that, wake when the peer may be
-            // declared down, and then at every ping interval.
+            // Wake first when the silence has lasted long enough for `health` to ping the other peers, to test this
+            // node's own link. After that, wake when the peer may be declared down, and then at every ping interval.
             let health_check_at = Some(since + SUSPECT_AFTER).filter(|at| *at > self.local_now);
             (!is_alive_in_swim)
                 .then(|| health_check_at.unwrap_or(down_at.max(self.local_now + PING_INTERVAL)))

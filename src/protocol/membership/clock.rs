@@ -20,8 +20,8 @@ const LATENESS_MAX: Duration = Duration::from_millis(100);
 const GRACE: Duration = Duration::from_millis(100);
 /// The maximum strain, as in Lifeguard. Each point of strain extends a timeout by its normal length.
 const STRAIN_MAX: u32 = 7;
-/// A late wake-up adds one point of strain, and one more for each step of its lateness. A step without lateness removes
-/// one.
+/// The unit of time for strain. A late wake-up adds one point of strain, and one more for each whole unit by which it
+/// is late. Each unit of time without a late wake-up removes one point.
 const STRAIN_STEP: Duration = Duration::from_secs(1);
 
 /// With more links than this, the clock runs slower while there are signs of overload. Every node pings every suspect,
@@ -47,10 +47,10 @@ pub(super) struct Clock {
     wake: Option<Time>,
     /// No deadline is checked before this local time.
     grace_until: Time,
-    /// Whether deadlines have been checked since the last grace period.
+    /// Whether the detector has checked its deadlines since the last grace period began.
     has_checked: bool,
     strain: u32,
-    /// When `strain` last rose, or was due to fall, in local time.
+    /// The local time of the last late wake-up, or of the last time that `strain` was due to fall.
     strain_changed: Time,
     late_wakes: u64,
 }

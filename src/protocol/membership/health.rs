@@ -18,16 +18,17 @@ use crate::protocol::model::time::Time;
 
 /// How much longer a node that receives nothing waits before it declares a peer down. It then tolerates a stall of 2 s.
 const TIMEOUT_EXTENSION: Duration = Duration::from_millis(1_500);
-/// A roll call begins only if no peer has sent anything for this long, and one has been silent for `SUSPECT_AFTER`.
-/// This time is the shorter of the two, so that a packet that was still in flight when the link failed does not delay
-/// the roll call.
+/// A roll call begins once one peer has not answered pings for `SUSPECT_AFTER`, and no peer at all has sent anything
+/// for this long. This time is shorter than `SUSPECT_AFTER`, because a packet that was under way when the link failed
+/// may still arrive a little later, and should not delay the roll call.
 const ROLL_CALL_AFTER: Duration = Duration::from_millis(300);
 /// The most peers that a roll call pings, besides the silent ones.
 const ROLL_CALL_PEERS_MAX: usize = 8;
 /// If this many peers miss a roll call, this node's own link is the likely cause.
 const MISSING_PEERS_MIN: usize = 2;
 
-/// The health of this node's own link. Times are on the failure detector's local clock.
+/// The health of this node's own link. Times are on the failure detector's clock, which omits the time in which this
+/// node did not run.
 #[derive(Debug, Default)]
 pub(super) struct LocalHealth {
     /// The start of the current roll call, until any peer answers.
@@ -51,6 +52,7 @@ impl LocalHealth {
             peer.state != PeerState::Down
                 && peer.silent_for(now) <= CONFIRM_AFTER + TIMEOUT_EXTENSION
         });
+        // A peer on a slow link gets its `slack` as extra time to answer.
         let has_missed = |(_, peer): &(_, &Peer)| {
             self.roll_call_start.is_some_and(|began| now.since(began) >= SUSPECT_AFTER + peer.slack)
         };

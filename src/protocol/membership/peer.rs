@@ -1,5 +1,10 @@
 //! The failure detector's state for one peer: when it was last seen, how long it has left pings unanswered, and its
 //! state in SWIM.
+//!
+//! The detector (`protocol::membership`) runs SWIM, and also pings a peer directly in two cases: if the peer is
+//! suspected, or if it is the one neighbour in a ring that this node *watches*. The peer is *silent* from the first
+//! unanswered ping, or the loss of its link, until a packet arrives. A slow link has *slack*: extra time for the peer
+//! to answer, before its silence counts against it.
 
 use std::time::Duration;
 
@@ -9,7 +14,7 @@ use serde::Serialize;
 use super::wire::Incarnation;
 use crate::protocol::model::time::Time;
 
-/// Without a link, this many times the slack is excused as silence, because reconnecting takes several round trips.
+/// A peer without a link may be silent for this many times its slack, because reconnecting takes several round trips.
 const RECONNECT_SLACK_FACTOR: u32 = 3;
 
 /// Whether a peer answers.
@@ -39,18 +44,20 @@ impl SwimView {
     }
 }
 
-/// One peer, as this node sees it. All times except `state_since` are on the failure detector's local clock, which
-/// omits the time in which this node did not run.
+/// One peer, as this node sees it.
+///
+/// `state_since` is in the node's real time, because it is shown to users. All other times are on the failure
+/// detector's local clock, which omits the time in which this node did not run.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) linked: bool,
-    /// Whether the peer has been reported as up.
+    /// Whether the detector has emitted the peer's first `Alive` event.
     pub(super) reported_up: bool,
     /// The renewal number of the peer's current SWIM identity, as reported by the peer itself. It rises when the peer
     /// restarts or was declared dead.
     pub(super) renewal: Option<u64>,
     pub(super) state: PeerState,
-    /// When the peer entered `state`, on the caller's clock.
+    /// When the peer entered `state`, in real time.
     pub(super) state_since: Time,
     /// When a packet last arrived from the peer.
     pub(super) last_seen: Time,
@@ -60,8 +67,8 @@ pub(super) struct Peer {
     pub(super) slack: Duration,
     /// When the next ping is due, while the peer is silent.
     pub(super) ping_at: Time,
-    /// Until this time, the peer is not chosen as the neighbour that this node watches. It has refuted this node's
-    /// suspicion through other nodes, so only our link to it is at fault.
+    /// Until this time, this node watches another neighbour instead of this peer. It is set if the peer stays silent
+    /// here but refutes our suspicion through other nodes. The peer is then alive, and only our link to it is at fault.
     pub(super) unwatched_until: Time,
     /// Whether this node raised the current suspicion.
     pub(super) raised_suspicion: bool,
@@ -72,7 +79,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Creates a peer without a link. `now` is the local time, and `state_since` the same moment on the caller's clock.
+    /// Creates a peer without a link. `now` is on the local clock, and `state_since` is the same moment in real time.
     pub(super) fn new(now: Time, state_since: Time) -> Self {
         Self {
             linked: false,
@@ -106,8 +113,8 @@ impl Peer {
         self.silent_since = Some(now);
     }
 
-    /// Records a packet that arrived `ago` before `now`. Returns whether it is recent enough to show that the peer is
-    /// alive.
+    /// Records a packet that arrived `ago` before `now`. Returns whether it shows that the peer is alive, which a
+    /// packet from before the peer's current silence does not.
     pub(super) fn on_packet(&mut self, now: Time, ago: Duration) -> bool {
         // This is `now - ago`, but no earlier than the clock's start.
         let arrived_at = Time::from_nanos(now.since(Time::START + ago).as_nanos() as u64);
@@ -133,19 +140,20 @@ impl Peer {
         }
     }
 
-    /// Changes the slack. If it shrinks, silence that was excused so far would suddenly count against the peer. To
-    /// prevent that, the start of the silence moves later by the difference.
+    /// Changes the slack. If it shrinks, the peer must not be suspected at once for silence that the old slack allowed.
+    /// So the start of the silence moves later by the difference.
     pub(super) fn set_slack(&mut self, now: Time, slack: Duration) {
         let reduction = std::mem::replace(&mut self.slack, slack).saturating_sub(slack);
         self.silent_since = self.silent_since.map(|since| (since + reduction).min(now));
     }
 
-    /// Returns how long pings have gone unanswered, beyond the excused silence.
+    /// Returns how long the peer has been silent beyond `excused_silence`.
     pub(super) fn silent_for(&self, now: Time) -> Duration {
         self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.excused_silence()))
     }
 
-    /// Returns how much silence is excused because the link is slow.
+    /// Returns how long the peer may be silent before that counts against it: the slack, or a multiple of it without a
+    /// link.
     pub(super) fn excused_silence(&self) -> Duration {
         if self.linked { self.slack } else { RECONNECT_SLACK_FACTOR * self.slack }
     }
@@ -192,8 +200,8 @@ impl Peer {
         }
     }
 
-    /// Whether SWIM does not know the peer, considers it down, or has suspected it for long enough that it could have
-    /// refuted.
+    /// Whether SWIM agrees that the peer is down: it does not know the peer, considers it down, or has suspected it for
+    /// `refute_timeout`, in which a live peer would have refuted the suspicion.
     pub(super) fn is_down_in_swim(&self, now: Time, refute_timeout: Duration) -> bool {
         match self.swim.map(|view| view.state) {
             None | Some(State::Down) => true,
@@ -204,7 +212,7 @@ impl Peer {
         }
     }
 
-    /// Sets the state, and returns whether it changed. Here `now` is on the caller's clock.
+    /// Sets the state, and returns whether it changed. Here `now` is in real time.
     pub(super) fn set_state(&mut self, state: PeerState, now: Time) -> bool {
         if self.state == state {
             return false;

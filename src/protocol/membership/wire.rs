@@ -1,10 +1,10 @@
 //! Encodes and decodes the failure detector's datagrams.
 //!
-//! A datagram is either one of foca, the SWIM library (probes, acks and gossip), or one of our own two: a
-//! [`DecodedDatagram::Ping`], which checks that a peer is alive, and its [`DecodedDatagram::Pong`]. All numbers are
+//! A datagram is either a packet of foca, the SWIM library (probes, acks and gossip), or one of our own two: a
+//! `DecodedDatagram::Ping`, which checks that a peer is alive, and its `DecodedDatagram::Pong`. All numbers are
 //! big-endian and of fixed length, so a SWIM ping is 22 bytes. The sender's and receiver's ids are not sent, because
-//! the link has authenticated both. foca needs them in its packets, so [`decode_datagram`] prepends them and
-//! [`to_wire`] strips them.
+//! the link has authenticated both. foca needs them in its packets, so `decode_datagram` prepends them and `to_wire`
+//! strips them.
 //!
 //! ```text
 //! foca  kind 0..=10 · renewal u64 · incarnation u16 · receiver's renewal u64 · by kind
