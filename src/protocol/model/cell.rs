@@ -11,8 +11,9 @@
 //! the versions of the cell that its writer had [`Seen`]. If the winner's writer had seen the loser, the loser was
 //! simply overwritten. Otherwise the two writes were concurrent.
 //!
-//! A write *covers* the dots directly before its own if they are earlier versions of the same cell. Of three `SET`s of
-//! one key with the dots 7, 8 and 9, a message then carries only the last, with `covers` set to 2.
+//! A write *covers* the dots directly before its own if they are earlier versions of the same cell: it stands in for
+//! them, so that they need not be sent. Of three `SET`s of one key with the dots 7, 8 and 9, a message then carries
+//! only the last, with `covers` set to 2.
 //!
 //! Sources: Lamport 1978 for the order; Preguiça et al. 2010 and Almeida et al. 2014 for detecting concurrency with
 //! dots.
@@ -108,9 +109,12 @@ pub enum Content {
 
 /// The causal context of one cell: per origin, the latest write to that cell that a writer or replica had seen.
 ///
-/// Two special entries are stored as dots of reserved origins, which sort after all writers. One holds the time up to
-/// which the writer knew of the key's expirations. The other, which is never stored, holds the code of a keyspace
-/// event.
+/// A `Seen` can carry two further values. Each is encoded as the sequence number of a dot with a reserved origin, and
+/// sorts after the real dots:
+///
+/// - The code of the keyspace event that the write causes (`insert_event`). It only travels with the write, and is
+///   never stored.
+/// - The time up to which the writer knew that the key had expired (`expired_until`).
 ///
 /// A `Seen` takes 8 bytes when empty, as it usually is in a key that only one origin has written.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -127,8 +131,10 @@ pub struct CellWrite {
     /// The value or tombstone.
     pub content: Content,
     /// The versions that the writer knew of this cell, and of the cells that it supersedes or could be superseded by.
-    /// The writer's own earlier versions are implied, and only a deletion may name one. The log's writes take no
-    /// context from the store.
+    ///
+    /// A writer always knows its own earlier versions, so a write of a value leaves them out. A deletion may list one,
+    /// because the removal of a set member must say which add it removes. Writes from the log of strong mode do not
+    /// fill this in from the store.
     pub seen: Seen,
 }
 
@@ -165,7 +171,8 @@ fn deserialize_cells<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Cells, 
 /// One write: a stamp and the cells that it changes atomically. Each cell has its own dot.
 ///
 /// A write shrinks as other nodes pass it on, because they omit cells that have been overwritten. The remaining cells
-/// travel in one message, as one `Write` for each stretch of consecutive dots.
+/// travel in one message, as one `Write` for each stretch of consecutive dots. If a write has the dots 4 to 7 and the
+/// cell 5 was overwritten, the message has one `Write` for 4, and one for 6 and 7.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Write {
     /// The write's position in the total order. The stamp's origin is the writer.
@@ -365,10 +372,10 @@ impl Content {
     }
 }
 
-/// The upper bound on the expiry time in a `Seen`, so that a later time always exists.
+/// The time in `Seen::expired_until` must be below this, so that a later time always exists.
 pub(crate) const EXPIRED_UNTIL_MAX: WallTime = WallTime(1 << 62);
 
-/// The reserved origin of the entry in a `Seen` that holds the expiry time. No writer has this origin.
+/// The reserved origin of the entry in a `Seen` that stores `expired_until`. No writer has this origin.
 const EXPIRY_ORIGIN: Origin = Origin(u64::MAX);
 
 /// The reserved origin of the entry that tells a writer's peers which keyspace event the write causes. The entry's
@@ -416,8 +423,10 @@ impl Seen {
         self.iter().next().is_none()
     }
 
-    /// Returns the time up to which the writer knew of the key's expirations, or zero if it knew of none. See
-    /// [`crate::protocol::lifecycle::expiry`].
+    /// Returns the time up to which the writer knew of the key's expirations, or zero if it knew of none.
+    ///
+    /// If the key expired at that time or earlier, the write has recreated the key, and must not be dropped with the
+    /// key's old cells. See [`crate::protocol::lifecycle::expiry`].
     pub(crate) fn expired_until(&self) -> WallTime {
         let until = self.entries().last().filter(|entry| entry.origin == EXPIRY_ORIGIN);
         WallTime(until.map_or(0, |until| until.seq))
@@ -468,8 +477,8 @@ impl Seen {
             .flatten()
     }
 
-    /// Removes the entries that a write with this `dot` and context `seen` already implies: the entry of the dot's
-    /// origin, whatever its sequence number, and all that `seen` contains.
+    /// Removes the entries that a write with this `dot` and the context `seen` already implies. Those are the entries
+    /// that `seen` contains, and the entry of the write's own origin, whatever its sequence number.
     pub fn forget(&mut self, dot: Dot, seen: &Self) {
         if let Some(dots) = &mut self.0 {
             dots.retain(|ours| ours.origin != dot.origin && !seen.contains(*ours));

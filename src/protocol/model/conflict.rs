@@ -3,8 +3,9 @@
 //! Each node keeps its own records, and does not replicate them. A record changes no cell, so losing a record loses no
 //! data. [`ConflictRecords`] bounds the records per key first, so that a hot key displaces only its own records.
 //!
-//! A record must not keep a value beyond its TTL. So each recorded value has an expiry time, at which it is erased. A
-//! TTL is a cell of its own, and may arrive before or after the value that it applies to.
+//! A record must not keep a value beyond its TTL. So each recorded value has an expiry time, at which it is erased. The
+//! store keeps a TTL in a cell of its own, which can lose a conflict too, and may arrive before or after the value that
+//! it applies to. A *lost* value or TTL here is one that has lost a conflict.
 
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
@@ -20,8 +21,8 @@ use super::time::WallTime;
 /// The most records of one key.
 pub(crate) const RECORDS_PER_KEY: usize = 8;
 
-/// The most keys that have records. Beyond that, the oldest keys are dropped in one batch, down to [`KEYS_MIN`], which
-/// keeps adding a record cheap.
+/// The most keys that have records. Finding the oldest key means sorting all of them. So when there are more, many are
+/// dropped at once, down to [`KEYS_MIN`].
 const KEYS_MAX: usize = 1_100;
 const KEYS_MIN: usize = 1_000;
 
@@ -44,7 +45,7 @@ pub(crate) struct Record {
     pub(crate) key: Key,
     pub(crate) winner: Side,
     pub(crate) loser: Side,
-    /// Whether this node had stored the loser. Otherwise the loser lost on arrival.
+    /// Whether this node had stored the loser before the winner replaced it. Otherwise the loser lost on arrival.
     pub(crate) was_held: bool,
     /// When this node detected the conflict.
     pub(crate) at: WallTime,
@@ -143,10 +144,11 @@ impl Record {
     /// Whether `other` shows that this record describes no real loss, because the loser's own writer had overwritten
     /// it.
     ///
-    /// For example, node A writes `a1` and then `a2` to a key, while node B concurrently writes `b`. If `a1` arrives
-    /// here and loses to `b`, and `a2` conflicts with `b` too, only the conflict between `a2` and `b` needs a record.
-    /// But if this node had stored `a1`, its record stays.
+    /// For example, node A writes `a1` and then `a2` to a key, while node B concurrently writes `b`. Here, `a1` arrives
+    /// after `b` and loses to it, and `a2` conflicts with `b` too. A had given up `a1` anyway, so only the conflict
+    /// between `a2` and `b` needs a record. But if this node had stored `a1`, its record stays.
     fn is_outdated_by(&self, other: &Self) -> bool {
+        // Whether `later` is `a2` and `concurrent` is `b`, in the terms of the example.
         let supersedes_loser = |later: &Side, concurrent: &Side| {
             concurrent.dot() == self.winner.dot()
                 && later.stamp.origin == self.loser.stamp.origin
@@ -165,8 +167,8 @@ impl Record {
 }
 
 impl ConflictRecords {
-    /// Records a TTL that lost a conflict. It applies to the key's lost values with the same or a lower stamp, from any
-    /// writer.
+    /// Records a TTL that lost a conflict. The key's lost values with the same or a lower stamp, from any writer, are
+    /// erased at `expires_at`, because the TTL would have applied to them.
     pub(crate) fn add_ttl(&mut self, key: &Key, stamp: Stamp, expires_at: WallTime) {
         let records = self.by_key.get_mut(key).into_iter().flatten();
         let losers = records.map(|record| &mut record.loser);
@@ -276,9 +278,10 @@ impl ConflictRecords {
         })
     }
 
-    /// Makes each recorded value expire no later than its key does now. `deadline_of` returns a key's current expiry
-    /// time. A losing string is exempt, because the current TTL belongs to the value that replaced it. Returns whether
-    /// any record changed.
+    /// Makes each recorded value expire no later than its key does now, because a key can get its TTL after the
+    /// conflict. `deadline_of` returns a key's current expiry time. Returns whether any record changed.
+    ///
+    /// A losing string is exempt. The winner replaced the whole key, so the current TTL never applied to the loser.
     pub(crate) fn apply_current_ttls(
         &mut self,
         deadline_of: impl Fn(&Key) -> Option<WallTime>,
@@ -301,7 +304,7 @@ impl ConflictRecords {
         is_changed
     }
 
-    /// Erases the expired values. Returns whether any may have expired.
+    /// Erases the expired values. Returns false if none was due, and true if the records may have changed.
     pub(crate) fn expire(&mut self, now: WallTime) -> bool {
         if self.next_expiry.take_if(|at| *at <= now).is_none() {
             return false;

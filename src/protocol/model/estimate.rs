@@ -2,15 +2,19 @@
 //!
 //! The transport provides a [`Reading`] of each link twice a second. A reading has a *sample*: the time from a packet
 //! to its acknowledgement. The peer may delay that acknowledgement, so a sample gives only a lower and an upper bound
-//! on the round trip. The estimate falls as soon as one upper bound is below it. It rises only when all recent samples
-//! are above it, so that a spike does not change it.
+//! on the round trip. A sample of 14 ms, for example, means a round trip of 8 to 14 ms.
 //!
-//! An *echo* is a ping that the peer answers at once, so it measures the round trip exactly. Echoes cost traffic, and
-//! are sent mainly to confirm a change. A steady link needs none, unless its round trip keeps a voter from being the
-//! primary.
+//! The estimate falls as soon as one upper bound is below it. It rises only when the lower bounds of all recent samples
+//! are above it, so that a spike does not change it. An estimate of 10 ms thus falls to 7 ms after one sample of 7 ms,
+//! but rises to 24 ms only after five samples of 30 ms.
 //!
-//! A node is *loaded* while its own traffic may be filling a queue. Samples then overstate the round trip, so most long
-//! ones are ignored.
+//! An *echo* is a ping that the peer answers at once, so it measures the round trip exactly. Echoes cost traffic, so
+//! the estimator asks for them mainly to confirm a change. A voter needs more of them: one that is far from the others
+//! should not be the primary, and a few milliseconds can decide that (see `refine`). A steady link needs no echoes,
+//! unless its round trip keeps a voter from being the primary (see `watch_for_fall`).
+//!
+//! A node is *loaded* while its own traffic may be filling a queue. Samples then include the wait in that queue, so the
+//! estimator ignores most of the long ones.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -48,17 +52,18 @@ pub(crate) const RATE_LIFETIME: Duration = Duration::from_secs(30);
 /// The time after which a packet has half its weight in the loss estimate.
 const LOSS_HALF_LIFE: Duration = Duration::from_secs(20);
 
-/// The number of packets needed to estimate loss. It also caps the weight of one reading, so that a burst does not
-/// outweigh a quiet minute.
+/// The number of packets needed to estimate loss. One reading also counts as at most this many packets, so that a burst
+/// of traffic does not outweigh a quiet minute.
 const LOSS_PACKETS: f32 = 20.0;
 
 /// The smallest rise in loss that is reported to the peer.
 const LOSS_STEP: f32 = 0.03;
 
-/// The loss from which the operator is warned.
+/// The operator is warned of a loss of at least this fraction.
 pub(crate) const LOSS_NOTABLE: f32 = 0.05;
 
-/// A node that moves at most this many bytes per reading is not loaded: that builds no lasting queue, even at 2 Mbit/s.
+/// A node that sends and receives at most this many bytes per reading is not loaded: that builds no lasting queue, even
+/// at 2 Mbit/s.
 const QUIET_BYTES: u64 = 64 << 10;
 
 /// With each reading, the peak traffic falls by itself divided by this number.
@@ -110,32 +115,35 @@ pub(crate) struct Estimate {
     round_trip: Option<Duration>,
     /// The lower and upper bound on the round trip from each of the last `SAMPLES` samples, oldest first.
     bounds: VecDeque<(Duration, Duration)>,
-    /// The round trip at the link's start, or after its last significant change. The next change is measured from it.
+    /// The round trip at the link's start, or after its last significant change. `schedule_echoes` compares each new
+    /// estimate with it, to decide whether a voter should measure the round trip again.
     settled_round_trip: Duration,
-    /// The highest upper bound among the recent samples when the link last changed clearly. It includes the link's
-    /// jitter, so a sample far above it suggests a real rise.
+    /// How long this link's samples usually get, jitter included: the highest recent upper bound at the time of the
+    /// link's last clear change. A round trip far above it suggests a real rise, for which every node sends echoes.
     typical_high: Duration,
-    /// The number of long samples on a busy link since the last sample that was near the estimate.
+    /// How many samples of a busy link (see `BUSY_PACKETS`) were clearly longer than the estimate, since the last
+    /// sample that was not.
     long_samples: usize,
     /// The number of long samples in a row that were ignored because of load.
     ignored_samples: u8,
 
     /// The number of echoes to send.
     echoes_due: u8,
-    /// Echoes that become due only if `refine` is called, because only a voter needs that precision.
+    /// Echoes that only a voter needs. They become due when a voter calls `refine`, and other nodes never send them.
     echoes_optional: u8,
     /// Whether `refine` has scheduled echoes to make the estimate exact, since the link's start or its last fall.
     was_refined: bool,
-    /// While the estimate equals this value, periodic echoes check whether the round trip has fallen.
+    /// The estimate at the last call of `watch_for_fall`. Until the estimate changes, periodic echoes check whether the
+    /// round trip has fallen.
     watched_round_trip: Option<Duration>,
     /// When the next of those periodic echoes is due.
     next_fall_check: Time,
 
-    /// The recently sent packets. Each has a weight of at most 1, which decays with its age.
+    /// The weighted number of packets sent. Each packet has a weight of at most 1, which decays with its age.
     sent_weight: f32,
-    /// The recently lost packets, weighted in the same way.
+    /// The number of packets lost, weighted in the same way.
     lost_weight: f32,
-    /// The suspect packets that await a `lost_share`, each with the weight of its reading.
+    /// The weighted number of suspect packets, which only count as lost once a `lost_share` confirms it.
     suspect_weight: f32,
     /// The number of readings in which packets were sent, since anything last came back.
     silent_readings: u8,
@@ -152,7 +160,8 @@ pub(crate) struct Estimate {
     read_at: Time,
     /// The bytes per second that arrived during the last reading.
     incoming: f32,
-    /// The receive rate, measured by requesting padding from the peer.
+    /// The rate at which the link can carry data from the peer. `Transfers` measures it by asking the peer to send
+    /// padding.
     pub(crate) receiving: Rate,
 }
 
@@ -189,7 +198,8 @@ impl Load {
     pub(crate) fn is_high(&mut self, bytes: u64, capacity_bytes: u64) -> bool {
         self.peak = bytes.max(self.peak - self.peak / PEAK_DECAY_DIVISOR);
         // Traffic up to a third of the capacity leaves the queues empty for some of the time, so it does not count as
-        // load. If the capacity is unknown, the threshold is four fifths of the peak instead.
+        // load. If the capacity is unknown, the node counts as loaded while its traffic is near the recent peak: above
+        // four fifths of it.
         let threshold = if capacity_bytes > 0 { capacity_bytes / 3 } else { self.peak / 5 * 4 };
         bytes > QUIET_BYTES.max(threshold)
     }
@@ -258,8 +268,9 @@ impl Estimate {
         }
         if let Some(sample) = reading.sample {
             self.add_sample((sample.saturating_sub(SAMPLE_ERROR_MAX), sample), is_loaded);
-            // A rise of less than `SAMPLE_ERROR_MAX` never moves the estimate. But the samples of a busy link have
-            // little error, so if several are long, let a voter check with echoes.
+            // A rise of less than `SAMPLE_ERROR_MAX`, say from 0.25 to 4 ms, never moves the estimate, because a
+            // delayed acknowledgement could explain it. But a busy link's acknowledgements are rarely delayed. So if
+            // several of its samples are long, a voter checks the round trip with echoes.
             if self.round_trip.is_none_or(|it| !is_clearly_longer(sample, it)) {
                 self.long_samples = 0;
             } else if !is_loaded && reading.sent_packets >= BUSY_PACKETS {
@@ -292,7 +303,8 @@ impl Estimate {
         self.reported_loss *= decay;
         self.peers_loss = self.peers_loss.map(|loss| loss * decay);
         self.has_new_loss = reading.lost_packets > 0 || confirmed_lost > 0.0;
-        // Stop the decay on a quiet link, so that enough packets remain to estimate its loss.
+        // On a quiet link, the decay would leave fewer than the `LOSS_PACKETS` that an estimate needs. So it pauses
+        // while the total is low.
         let packet_decay = if self.sent_weight > 2.0 * LOSS_PACKETS { decay } else { 1.0 };
         self.sent_weight = self.sent_weight * packet_decay + sent * weight;
         self.lost_weight = self.lost_weight * packet_decay + lost * weight + confirmed_lost;
@@ -303,11 +315,11 @@ impl Estimate {
         self.add_sample((sample, sample), is_loaded);
     }
 
-    /// Makes the estimate precise, as a voter needs it to judge whether it is too far from the others to be the
-    /// primary. Schedules the optional echoes, which check whether the estimate is too low.
+    /// Schedules the echoes that a voter needs, to judge whether it is too far from the others to be the primary.
     ///
-    /// After the handshake or a fall, the estimate is only an upper bound, and so may be too high. With
-    /// `check_if_too_high`, echoes are scheduled in that case too, once.
+    /// If samples have suggested that the estimate is too low, the echoes in `echoes_for_voter` become due. The
+    /// estimate may also be too high, because after the handshake or a fall it is only an upper bound.
+    /// `check_if_too_high` asks for echoes that check this too. They are scheduled only once, until the next fall.
     pub(crate) fn refine(&mut self, check_if_too_high: bool) {
         self.echoes_due = self.echoes_due.max(std::mem::take(&mut self.echoes_optional));
         if check_if_too_high && !std::mem::replace(&mut self.was_refined, true) {
@@ -331,8 +343,11 @@ impl Estimate {
         is_due
     }
 
-    /// Returns the loss to report to the peer, which cannot observe it, or `None` if no report is due. Both ends decay
-    /// the last reported value, so a report is needed only when new losses exceed that value by `LOSS_STEP`.
+    /// Returns the loss of this node's packets to report to the peer, or `None` if no report is due. The peer cannot
+    /// observe that loss itself.
+    ///
+    /// Both ends let the last reported value decay in the same way, so a falling loss needs no report. One is due only
+    /// if packets were just lost, and the loss now exceeds the decayed value by `LOSS_REPORT_RISE_MIN`.
     pub(crate) fn take_loss(&mut self) -> Option<f32> {
         self.reported_loss = self
             .own_loss()
@@ -355,8 +370,9 @@ impl Estimate {
     /// Adds the lower and upper bound of one sample, updates the round trip, and schedules echoes to confirm a change.
     fn add_sample(&mut self, bounds @ (least, most): (Duration, Duration), is_loaded: bool) {
         let Some(previous) = self.round_trip else { return };
-        // Under load, a longer sample may only show this node's own queue, so ignore it. The exception is a sample so
-        // long that timeouts must adapt to it.
+        // Under load, a sample above the estimate may only show this node's own queue, so ignore it. The exception is a
+        // sample above `ROUND_TRIP_COVERED`, the longest round trip that the protocol's fixed timeouts allow for.
+        // Whatever its cause, those timeouts must then be extended.
         if is_loaded && (previous..=ROUND_TRIP_COVERED).contains(&most) {
             self.ignored_samples = if is_clearly_longer(least, previous) {
                 self.ignored_samples.saturating_add(1)
@@ -369,11 +385,11 @@ impl Estimate {
         let surplus = (self.bounds.len() + 1).saturating_sub(SAMPLES);
         self.bounds.drain(..surplus);
         self.bounds.push_back(bounds);
-        // The round trip excludes queueing delay, so take the minimum of the lower and of the upper bounds.
+        // Queueing only makes samples longer, so the shortest recent ones are closest to the round trip itself.
         let lower = self.bounds.iter().map(|(low, _)| *low).fold(least, Duration::min);
         let upper = self.bounds.iter().map(|(_, high)| *high).fold(most, Duration::min);
-        // An echo's two bounds are equal. After enough echoes, `upper` contains no acknowledgement delay, and so is the
-        // round trip. Otherwise the estimate moves only as far as the bounds require.
+        // Only an echo has two equal bounds. Once `ECHOES` of the recent samples are echoes, `upper` is taken as the
+        // exact round trip. Until then, the estimate moves only as far as it must to lie between the bounds.
         let is_echo = least == most;
         let is_confirmed = is_echo
             && self.bounds.iter().filter(|(low, high)| low == high).count() >= ECHOES.into();
@@ -388,14 +404,15 @@ impl Estimate {
         let differs = |one: Duration, other: Duration| {
             one.abs_diff(other) > SAMPLE_ERROR_MAX.max(one.min(other) / 2)
         };
-        // First, the echoes that only a voter needs.
+        // First, the echoes that only a voter needs: it wants the exact value after every significant change.
         if differs(round_trip, self.settled_round_trip)
             || is_clearly_longer(round_trip, self.settled_round_trip)
         {
             if round_trip > self.settled_round_trip {
                 self.echoes_optional = ECHOES;
             } else {
-                // An upper bound is enough until a caller of `refine` needs the exact value.
+                // After a fall, the estimate is only an upper bound. Let `refine` check it again if its caller asks for
+                // that.
                 self.was_refined = false;
             }
             self.settled_round_trip = round_trip;
@@ -403,7 +420,8 @@ impl Estimate {
             // One long sample does not raise the estimate, so check it with an echo.
             self.echoes_optional = self.echoes_optional.max(1);
         }
-        // Second, the echoes that every node sends, for a rise beyond the link's usual jitter.
+        // Second, the echoes that every node sends. They confirm a rise beyond the link's usual jitter. After a clear
+        // rise or fall, the recent samples define what is usual.
         let highest = self.bounds.iter().map(|(_, high)| *high).fold(most, Duration::max);
         if is_clearly_longer(round_trip, self.typical_high) {
             (self.typical_high, self.echoes_due) = (highest, ECHOES);

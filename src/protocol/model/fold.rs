@@ -2,14 +2,16 @@
 //!
 //! Every start of a node adds an origin to all version vectors. A fold drops the origins that no member writes under
 //! any more, and puts one *marker* in their place: a dot of a reserved origin. The marker's sequence number is the
-//! fold's *floor*, an upper bound on the Lamport counters of the cells that the members had from the dropped origins.
+//! fold's *floor*. No cell that the members had from a dropped origin has a Lamport counter above the floor.
 //!
-//! A join or restore must still know exactly which dots the cluster had. So the *fold record*, a replicated cell, lists
-//! every origin that was ever dropped, by a short hash (its *tag*), with the dots that the members had of it. The fold
-//! *holds* those dots. A vector and its fold together are a replica's causal [`Context`].
+//! The vectors then no longer say which dots of those origins the cluster had. But a join or a restore must know that
+//! exactly, to tell a cell that the cluster has deleted from one that it has never seen. So the *fold record*, a
+//! replicated cell, lists every origin that was ever dropped, with the dots that the members had of it. It names each
+//! origin by a short hash, its *tag*. A vector and its fold record together are a replica's causal [`Context`].
 //!
-//! A returning member may bring a dot of a dropped origin that the fold does not hold. That origin is then back in the
-//! vectors, with all its dots, until the next fold.
+//! A returning member may bring a dot that the record does not list. Suppose that the record lists the dots 1 to 3 of
+//! the dropped origin X, and the member has made write 4 under X while it was offline. X then returns to the vectors
+//! with the dots 1 to 4, and stays there until the next fold.
 
 use std::cmp::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -55,15 +57,15 @@ pub(crate) struct FoldParameters {
     pub(crate) number: u64,
     /// The epoch in which the fold was made.
     pub(crate) epoch: Epoch,
-    /// The dots that all members hold of the remaining origins.
+    /// The dots that all members have of the origins that stay in the vectors.
     pub(crate) cut: VersionVector,
-    /// The dots that all members hold of the dropped origins.
+    /// The dots that all members have of the origins that this fold drops.
     pub(crate) dropped: VersionVector,
-    /// The sorted dots of the roster entries and expiry watermarks that survive the fold. They belong to the members
-    /// that stay in the roster.
+    /// The sorted dots of the roster entries and expiry claims (`lifecycle::expiry`) that survive the fold. They belong
+    /// to the members that stay in the roster.
     pub(crate) kept: Vec<Dot>,
-    /// The cluster's wire level. `None` below level 24, where the sum into which a fold merges a counter's increments
-    /// does not record the stamp of the latest increment.
+    /// The cluster's wire level, or `None` below level 24. It matters for the sums into which the fold merges counts:
+    /// only from level 24 does a sum record the stamp of its latest increment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<u8>,
 }
@@ -71,8 +73,8 @@ pub(crate) struct FoldParameters {
 /// A decoded fold record. Its bytes are:
 /// 1. the parameters and the number of tags, in MessagePack;
 /// 2. the sorted tags of all origins and markers ever dropped;
-/// 3. for each tag, the dots that the fold holds, in LEB128. The dots 1 to n, without a gap, are encoded as the even
-///    number 2n. Any other set of k ranges is encoded as the odd number 2k + 1, followed by both ends of each range.
+/// 3. for each tag, the origin's dots, in LEB128. The dots 1 to n, without a gap, are encoded as the even number 2n.
+///    Any other set of k ranges is encoded as the odd number 2k + 1, followed by both ends of each range.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
     pub(crate) parameters: FoldParameters,
@@ -126,7 +128,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Whether the vector or the fold holds `dot`.
+    /// Whether `dot` is in the vector or is listed in the fold record.
     pub(crate) fn contains(self, dot: Dot) -> bool {
         self.vector.contains(dot) || self.fold.is_some_and(|it| it.holds(dot))
     }
@@ -232,7 +234,7 @@ impl Fold {
         held
     }
 
-    /// Calls `on_range` with each range of dots that the fold holds of `origin`.
+    /// Calls `on_range` with each range of dots that the record lists for `origin`.
     fn for_each_range(&self, origin: Origin, on_range: impl FnMut(u64, u64)) {
         self.tag_index(origin)
             .and_then(|index| read_dots(&mut Unpacker::new(self.encoded_dots(index)), on_range));
@@ -246,8 +248,8 @@ impl Fold {
         if remains { None } else { self.tags().binary_search(&tag_of(origin)).ok() }
     }
 
-    /// Whether another replica knows any origin that this fold has dropped, either from its vector `held` or from its
-    /// own `fold`.
+    /// Whether another replica knows any origin that this fold has dropped. It does if the origin is in its vector, or
+    /// is listed in its own fold record.
     pub(crate) fn is_known_to(&self, held: &VersionVector, fold: Option<&Self>) -> bool {
         let their_tags = fold.map(Self::tags).unwrap_or_default();
         held.iter().any(|(origin, _)| self.drops(origin))
@@ -263,16 +265,18 @@ impl Fold {
         self.tag_index(origin).is_some()
     }
 
-    /// Whether the replica with the vector `held` has missed this fold: its floor is lower, and it shares an origin
-    /// with this cluster. That includes a replica with an abandoned fold, which only the fold's leader applied before
-    /// it became unreachable.
+    /// Whether the replica with `their_vector` belongs to this cluster and has missed this fold. It has missed the fold
+    /// if its floor is lower. It belongs to this cluster if the record knows any origin in its vector.
+    ///
+    /// This is also true for a replica with an abandoned fold: it led a fold of its own, applied it, and became
+    /// unreachable before any other member did.
     pub(crate) fn is_successor_of(&self, held: &VersionVector) -> bool {
         let is_known = |origin| self.drops(origin) || self.parameters.cut.origin(origin).is_some();
         held.floor() < self.floor().0 && held.iter().any(|(origin, _)| is_known(origin))
     }
 
-    /// Removes the dropped origins and replaced markers from `vector`. If the vector has a dot of a dropped origin that
-    /// the fold does not hold, that origin stays, and gains all the dots that the fold holds of it.
+    /// Removes the dropped origins and replaced markers from `vector`. The exception is an origin of which the vector
+    /// has a dot that the record does not list. That origin stays, and gains all the dots that the record lists for it.
     pub(crate) fn strip(&self, vector: &mut VersionVector) {
         let origins = vector.iter().map(|(origin, _)| origin);
         let dropped: Vec<_> = origins.filter(|origin| self.drops(*origin)).collect();
@@ -285,8 +289,9 @@ impl Fold {
         }
     }
 
-    /// Whether the fold merges the dropped origins' counter cells and set additions. In strong mode it does not,
-    /// because all voters must have the same cells at each slot of the log.
+    /// Whether the fold merges the dropped origins' counter cells and set additions. In strong mode it does not. All
+    /// voters must have the same cells at each slot of the log, but they apply a fold outside the log, at different
+    /// times.
     pub(crate) fn merges_cells(&self) -> bool {
         !self.parameters.epoch.is_strong()
     }
@@ -294,9 +299,9 @@ impl Fold {
 
 /// Comparisons between vectors of one cluster whose folds may differ.
 ///
-/// A fold removes origins, so such vectors cannot be compared dot by dot. Instead, a vector with a later fold counts as
-/// containing any vector with an earlier one. That is exact if the earlier vector was *stable* before the fold, which
-/// means that all members held its dots.
+/// A fold removes origins, so a vector from after it seems to lack dots that a vector from before it has. The two
+/// cannot be compared dot by dot. Instead, a vector with a later fold counts as containing any vector with an earlier
+/// one. That is exact if all members had the earlier vector's dots before the fold.
 impl VersionVector {
     /// Returns the floor of the vector's latest fold, or 0 if it has no marker.
     pub(crate) fn floor(&self) -> u64 {
@@ -308,14 +313,16 @@ impl VersionVector {
         self.marker().map(|marker| (marker.seq, marker.origin))
     }
 
-    /// Whether the vector includes the stored cell with this stamp and dot. If the vector lacks the cell's origin, a
-    /// fold may have dropped that origin, so the cell counts as included if its Lamport counter is at most the floor.
+    /// Whether the vector includes the stored cell with this stamp and dot. If the vector has the cell's origin, the
+    /// dot decides. If not, a fold may have dropped that origin, and the cell counts as included if its Lamport counter
+    /// is at most the floor.
     pub(crate) fn includes(&self, stamp: Stamp, dot: Dot) -> bool {
         self.origin(dot.origin)
             .map_or_else(|| stamp.lamport.0 <= self.floor(), |held| held.contains(dot.seq))
     }
 
-    /// Like [`Self::covers`], but a vector with a later fold covers any with an earlier one.
+    /// Whether this vector has all dots of `other`, like [`Self::covers`]. Always true if this vector has the later
+    /// fold.
     pub(crate) fn covers_across_folds(&self, other: &Self) -> bool {
         self.floor() > other.floor() || self.covers(other)
     }

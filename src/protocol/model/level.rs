@@ -15,14 +15,15 @@ pub(crate) const LEVEL_24: u8 = 24;
 /// The level of 0.6.0. It adds transfers of large values, and feeds for watches.
 pub(crate) const LEVEL_25: u8 = 25;
 
-/// The level of 0.7.0. It adds queries for conflict records, bundles of consensus messages, and the database for the
-/// keys of `compare --attach`.
+/// The level of 0.7.0. It adds queries for conflict records, bundles of consensus messages, and a separate database for
+/// the keys that `compare --attach` writes.
 pub(crate) const LEVEL_26: u8 = 26;
 
 /// The level of 0.8.0. It adds the frames with which the receivers of a large value exchange its stripes.
 pub(crate) const LEVEL_27: u8 = 27;
 
-/// The level of 0.9.0. It adds terms and cutoffs, clock probes, and measurements of a link's loss and rate.
+/// The level of 0.9.0. It adds terms and cutoffs, requests for the voters' clocks, and measurements of a link's loss
+/// and rate.
 pub(crate) const LEVEL_28: u8 = 28;
 
 /// The level of 0.10.0. It adds requests for a cutoff, the age of a repeated request, and confirmation of lost packets.

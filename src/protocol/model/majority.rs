@@ -4,8 +4,8 @@
 //! nodes that took part briefly cannot outnumber the members that stay (see `lifecycle::roster::majority`). All other
 //! members count as *running*, even if they are down.
 
-/// The fewest running members that can switch the mode by a changed `--consistency`, unless they are also a majority of
-/// all members, including the resting ones.
+/// A changed `--consistency` switches the mode if a majority of all members has it, including the resting ones. A
+/// majority of the running members is enough too, but only if it has at least this many members.
 pub(crate) const RUNNING_MIN: usize = 3;
 
 /// Returns the size of a majority of `all` members.

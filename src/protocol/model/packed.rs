@@ -13,8 +13,9 @@
 //! # Format
 //! Numbers are in LEB128: 7 bits per byte, least significant first, with the high bit set while more follow. A string
 //! is prefixed with its length. The number of writes comes first. Each write then has:
-//! - a flags byte: whether the writer, the number of covered dots (`Write::covers`) and the number of cells (1 if
-//!   absent) are present, and whether the cells came from separate requests;
+//! - a flags byte. Three flags say whether these are present: the writer, the number of *covered* dots, and the number
+//!   of cells (1 if absent). Covered dots are those directly before the write's own, whose writes it has replaced
+//!   (`Write::covers`). A fourth flag says that the cells came from separate requests (`Write::apart`);
 //! - if flagged, the writer: the epoch, and the origin in 8 bytes;
 //! - its Lamport counter and sequence number, as differences from the values expected after the previous write;
 //! - if flagged, the number of covered dots and the number of cells;

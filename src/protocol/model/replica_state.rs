@@ -81,12 +81,13 @@ pub(crate) enum Gap {
 /// What a request needs of the data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
-    /// The request reads no data. A plain `SET` is such a request. A peer's handshake raises this node's Lamport
-    /// counter to the peer's, so the `SET` wins over the older writes that the node still has to fetch from that peer.
+    /// The request reads no data, like a plain `SET`. Such a `SET` is safe while the copy is still incomplete: a peer's
+    /// handshake has raised this node's Lamport counter to the peer's, so the `SET` wins over the older writes that
+    /// have yet to arrive from that peer.
     Nothing,
-    /// The value that the mode promises.
+    /// A value that is as recent as the consistency mode promises.
     Value,
-    /// Any complete copy, as for a `READONLY` client.
+    /// A value from any complete copy, even a stale one, as for a `READONLY` client.
     StaleValue,
 }
 
@@ -134,8 +135,8 @@ impl ReplicaState {
         // A stale read needs neither the log nor the mode, so any replica that has not halted answers it locally.
         let service =
             if need == Need::StaleValue && self.service != Halted { Local } else { self.service };
-        // These three waits may end in `Local`, and the held request would then read this replica's copy. So it must
-        // wait for the copy to catch up too.
+        // After one of these three waits the state may become `Local`, and the waiting request would then read this
+        // replica's copy. So it must wait for the copy to catch up too.
         let reads_copy = need != Need::Nothing
             && matches!(
                 service,

@@ -18,21 +18,29 @@
 //! Numbers are big-endian, so that fields sort numerically. The number of a list element is signed, and has its sign
 //! bit flipped, so that a list is stored in order.
 //!
-//! Three roles have their own merge rules. To *cover* a cell means to supersede it.
-//! - A count has a *start stamp*: the stamp at which its origin began to add up the sum. A string or deletion covers
-//!   the count if its stamp is above that start stamp, even if it is below the count's own. A sum that an origin began
-//!   before a `SET` is therefore covered as a whole.
-//! - A set member has one cell per adding origin, and a removal is a tombstone in that cell. The removal's
-//!   [`crate::protocol::model::cell::Seen`] says which add it had seen. Of two versions, the one that is or has seen
-//!   the origin's later add wins. Ties go to the removal, then to the greater stamp. So an add that the remover had not
-//!   seen survives, whatever the stamps.
-//! - An end marker covers older cells whose writers did not know of an expiry at this deadline or a later one. So nodes
-//!   that recreate an expired key concurrently keep each other's writes (see `store::ends`).
+//! # Merge rules
+//! Normally the version with the greater stamp wins, and a write to the whole-key cell supersedes (*covers*) the key's
+//! cells with lower stamps. Three roles have rules of their own.
 //!
-//! A fold replaces the counts of the origins that it drops by one *merged count*, which holds their total.
-//! ARCHITECTURE.md calls that cell a sum.
+//! **Counts.** A count stores the running sum of one origin's increments, and its *start stamp*: the stamp of the first
+//! increment in that sum. A sum cannot be split. So a string or deletion supersedes the whole count if its stamp is
+//! above the start stamp. For example, node A increments at stamps 5 and 9, and node B concurrently sets the key at
+//! stamp 7. B's `SET` supersedes both increments, although the cell of A's count has stamp 9.
 //!
-//! The fields of reserved keys have their own formats, and no roles.
+//! **Set members.** A member has one cell for each origin that added it, and a removal is a tombstone in that cell. The
+//! removal's [`crate::protocol::model::cell::Seen`] says which add its writer had seen. Of two versions, the one that
+//! is, or has seen, the origin's later add wins. Ties go to the removal, then to the greater stamp. For example, A adds
+//! a member twice, and B removes it after seeing only the first add. The member stays, whatever the stamps.
+//!
+//! **End markers.** A node that recreates an expired key writes an end marker. The marker supersedes older cells, but
+//! only if their writers did not know that the key had expired at this deadline or a later one. If A and B recreate the
+//! key concurrently, both know of the expiry, so neither marker removes the other node's write (see `store::ends`).
+//!
+//! # Other cells
+//! When a fold drops origins, it replaces their counts by one *merged count* with their total. ARCHITECTURE.md calls
+//! that cell a sum. In this file, "sum" means the number in any count.
+//!
+//! Reserved keys, which belong to the store and not to clients, have their own field formats, and no roles.
 //!
 //! Journals and messages contain these bytes, so a change to the table needs new versions of both.
 
@@ -214,20 +222,21 @@ pub(crate) fn deadline_field() -> Field {
     Field::new(&DEADLINE_NAME)
 }
 
-/// The deadline of a *blank* end marker, which covers nothing, and only records when its key was recreated.
+/// The deadline of a *blank* end marker, which supersedes nothing, and only records when its key was recreated.
 ///
-/// It is written once all members have agreed to purge the expired key. Another member may then have purged the key and
-/// written it anew, without knowing of the expiry any more. A real marker would cover that write.
+/// A node writes a blank marker if it recreates an expired key that the members have agreed to purge. Suppose that node
+/// A has already purged the key, and writes it anew. A no longer knows of the expiry, so a real marker from node B
+/// would supersede A's write. See `lifecycle::expiry`.
 pub(crate) const BLANK_END_DEADLINE: WallTime = WallTime(0);
 
-/// Whether a write to this field of a client's key removes the key's cells that the writer had stored. That is true of
-/// the whole-key cell and of any end marker.
+/// Whether a write to this field of a client's key leaves the key empty at the writer, by removing the cells that the
+/// writer stored for it. That is true of the whole-key cell and of any end marker.
 pub(crate) fn clears_held_cells(field: &Field) -> bool {
     field.is_whole_key() || Role::of(field.as_bytes()) == Role::EndMarker
 }
 
-/// Whether a write to this field also removes older cells that the writer had never received. Unlike
-/// `clears_held_cells`, it is false for a blank end marker.
+/// Whether a write to this field also supersedes older cells that the writer had never received. That is true of the
+/// whole-key cell and of an end marker, but not of a blank one.
 pub(crate) fn covers_older_cells(field: &Field) -> bool {
     field.is_whole_key()
         || clears_held_cells(field) && end_marker_deadline(field) != BLANK_END_DEADLINE
@@ -258,12 +267,13 @@ pub(crate) fn count_name(origin: Origin) -> [u8; 1 + ORIGIN_BYTES] {
     name
 }
 
-/// The field of a *filler*: a tombstone that uses up a dot and is never stored. In strong mode, for example, a write
-/// that creates a key begins with a filler in place of an end marker. The field is that of a count of the origin 0,
-/// which no writer has.
+/// The field of a *filler*: a tombstone that only uses up a dot, and is never stored. In strong mode, for example, a
+/// write that creates a key begins with a filler if it needs no end marker. The field looks like the count of origin 0,
+/// and no writer has that origin.
 const FILLER: [u8; 1 + ORIGIN_BYTES] = [COUNT, 0, 0, 0, 0, 0, 0, 0, 0];
 
-/// Returns the field of a filler. It is as long as an end marker's, so both count the same towards a log slot's size.
+/// Returns the field of a filler. It is as long as an end marker's field, so a write takes the same room in a log slot
+/// with either cell.
 pub(crate) fn filler_field() -> Field {
     Field::new(&FILLER)
 }
@@ -394,8 +404,9 @@ pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
     if field.is_empty() || key.is_reserved() { Role::Other } else { Role::of(field) }
 }
 
-/// Returns the stamp that a whole-key write or an end marker must exceed to cover a cell with this role, stamp and
-/// content: the start stamp of a count, and otherwise the cell's own stamp. This is unrelated to the floor of a fold.
+/// Returns the stamp that a whole-key write or an end marker must exceed to supersede a cell with this role, stamp and
+/// content. For a count that is its start stamp, and for any other cell its own stamp. Despite the name, this is
+/// unrelated to `VersionVector::floor`.
 #[inline]
 pub(crate) fn floor(role: Role, stamp: Stamp, content: &Content) -> Stamp {
     match (role, content) {
@@ -441,11 +452,15 @@ pub(crate) fn score(value: &[u8]) -> f64 {
     value.try_into().map_or(0.0, |bytes| f64::from_bits(u64::from_be_bytes(bytes)))
 }
 
-/// Encodes a merged count: the sum, `MERGED_COUNT_TAG`, and the stamp of the `latest` increment, or zeros.
+/// Encodes a merged count, whose last increment had the stamp `latest`. The value is as long as an ordinary count's:
 ///
-/// The stamp is cut to 16 bytes by dropping the lower half of its origin, so that the value is as long as an ordinary
-/// count's. `count_start` reads the tag as the highest epoch of a start stamp. That exceeds the cell's stamp, so a
-/// merged count starts at its cell's stamp.
+/// | | 8 bytes | 4 bytes | 16 bytes |
+/// |---|---|---|---|
+/// | ordinary | sum | start stamp's epoch | start stamp's Lamport counter and origin |
+/// | merged | sum | `MERGED_COUNT_TAG` | `latest` without the lower half of its origin, or zeros for `None` |
+///
+/// `count_start` needs no special case. It reads the tag as the highest possible epoch, finds that start stamp above
+/// the cell's stamp, and returns the cell's stamp.
 pub(crate) fn merged_count(sum: i64, latest: Option<Stamp>) -> Content {
     let packed = latest.map_or(0, |stamp| {
         u128::from(stamp.epoch.0) << 96
@@ -461,15 +476,17 @@ fn merged_stamp(content: &Content) -> Option<Stamp> {
     let packed = u128::from_be_bytes(packed.try_into().ok()?);
     let (epoch, lamport) = (Epoch((packed >> 96) as u32), Lamport((packed >> 32) as u64));
     let origin = Origin((packed as u64) << 32);
-    // An ordinary count that began within its own transaction has the start stamp of an uncommitted cell, whose epoch
-    // and counter have all bits set. That looks like the tag followed by the highest epoch, so reject that epoch.
+    // An ordinary count can look tagged too. If a transaction increments a new counter twice, the start stamp is the
+    // placeholder for uncommitted cells, whose epoch and Lamport counter have all bits set. That epoch equals the tag,
+    // and that counter decodes here as epoch `u32::MAX`, which no merged count has.
     (epoch.0 < u32::MAX).then_some(Stamp { epoch, lamport, origin })
 }
 
 /// Returns the stamp of a client's last increment to a count whose cell has the stamp `cell_stamp`.
 ///
-/// If a key has cells of several types, their stamps decide which type is visible. A fold raises a count's cell stamp
-/// but must not change that type, so a merged count is compared by the stamp that it stores, if it has one.
+/// After concurrent writes a key may have cells of several types, and their stamps decide which type clients see. A
+/// fold gives the merged count's cell a higher stamp, which could turn a visible hash into a counter. So a merged count
+/// is compared by the stamp that it stores. If it stores zeros, as below wire level 24, the cell's stamp is used.
 pub(crate) fn last_increment_stamp(content: &Content, cell_stamp: Stamp) -> Stamp {
     merged_stamp(content).filter(|it| it.lamport > Lamport(0)).unwrap_or(cell_stamp)
 }

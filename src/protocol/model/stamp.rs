@@ -7,8 +7,8 @@
 //!
 //! A [`Dot`] does reveal gaps (Preguiça et al. 2010, "Dotted Version Vectors"): each origin numbers the cells it writes
 //! 1, 2, 3, … per shard, without holes, so a missing number is a missing cell. A write of several cells has one stamp
-//! and one consecutive dot per cell. With a single dot, a node that forwards only the surviving cells of a write could
-//! not say which cells it sent (see `gossip::delta`).
+//! and one consecutive dot per cell. One dot for the whole write would not do: once some of its cells are overwritten,
+//! a node forwards only the others, and must be able to say which ones it sent (see `gossip::delta`).
 //!
 //! The `seq` of a dot is at most the Lamport counter of its stamp. A vector with sequence numbers above all counters
 //! seen is therefore invalid.

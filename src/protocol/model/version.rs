@@ -202,7 +202,7 @@ impl Intervals {
                     difference.push((next, their_first - 1));
                 }
                 if their_last >= last {
-                    // Their range covers the rest of ours. It may also reach into our next range, so do not advance
+                    // Their range includes the rest of ours. It may also reach into our next range, so do not advance
                     // `theirs`.
                     next = 0;
                     break;
@@ -396,7 +396,8 @@ impl VersionVector {
     /// safe.
     pub fn to_send(&self) -> Self {
         let mut copy = self.clone();
-        // A resync may bring the cells of more dropped origins than a peer accepts in a vector. Leave out the surplus.
+        // After a resync, the vector may again list origins that a fold had dropped, and then have more origins than a
+        // peer accepts. Leave out the surplus.
         self.origins.keys().skip(ORIGINS_MAX).for_each(|origin| copy.forget(*origin));
         if copy.ranges <= RANGES_MAX {
             return copy;
@@ -468,7 +469,7 @@ impl VersionVector {
         Self { origins, ranges }
     }
 
-    /// Whether every dot of `other` is held here.
+    /// Whether this vector contains every dot of `other`.
     pub fn covers(&self, other: &Self) -> bool {
         other.zip_by_origin(self).all(|(_, theirs, ours)| theirs.minus(ours).is_empty())
     }
