@@ -17,7 +17,7 @@ use super::model::replica_state::ServiceState;
 /// What a task does, as far as its path and its order depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
-    /// Reads only the keys that it names, and is allowed in both consistency modes.
+    /// A read that needs only the keys that it names, and that the replica's mode does not refuse.
     Lookup,
     /// Any other read.
     Read,
@@ -38,7 +38,8 @@ pub(crate) enum Access {
 pub(crate) enum Place {
     /// A replica on this node that executes tasks on its own copy, as in eventual mode.
     Local,
-    /// A replica on this node that is in strong mode, or that holds requests.
+    /// A replica on this node that cannot execute tasks on its own: it is in strong mode, or it makes requests wait, as
+    /// during a mode switch.
     Logged,
     /// Another replica, to which the caller has only the shard's route.
     Remote,
@@ -49,7 +50,7 @@ pub(crate) enum Place {
 pub(crate) enum Path {
     /// At once, from the replica's data, and without its lock if possible.
     Read,
-    /// At once, as one cell.
+    /// At once, by writing one cell under the replica's lock.
     Set,
     /// At once, under the replica's lock.
     Execute,
@@ -80,8 +81,8 @@ pub(crate) struct InFlightTasks {
     first: Option<(Access, u64)>,
     /// Whether one of the tasks is a `WATCH`.
     has_watch: bool,
-    /// Whether a transaction in flight contains a `SELECT` of another database. That is undone if the transaction
-    /// aborts.
+    /// Whether a transaction in flight contains a `SELECT` of another database. The connection's database is then
+    /// unknown until the outcome arrives, because an aborted transaction does not change it.
     pub(crate) has_select: bool,
 }
 
@@ -148,8 +149,11 @@ impl InFlightTasks {
         let may_start = self.first.is_none_or(|(first, first_lock_id)| match path {
             // A task that is answered at once would overtake the tasks in flight.
             Path::Read | Path::Set | Path::Execute => false,
+            // A transaction runs alone: it waits for earlier tasks, and later tasks wait for it.
             Path::Queue if [first, access].contains(&Access::Transaction) => false,
-            // The log keeps the order only within one run, and a run that began with a read takes no writes.
+            // The log keeps the order only within one run, so the task must be submitted under the same lock
+            // acquisition. A write cannot join a run that began with a read: such reads are normally answered outside
+            // the log, and the write could overtake them.
             Path::Queue => first_lock_id == lock_id && (first.is_write() || !access.is_write()),
             // Each shard gets its tasks as one run, so they keep their order. There are two exceptions. After a
             // transaction with a `SELECT`, only its outcome says which database the next task uses. And `EXEC` needs
@@ -169,7 +173,8 @@ impl InFlightTasks {
         self.first.is_none()
     }
 
-    /// Whether the run began with a write, so that later reads must keep their place among the writes.
+    /// Whether the run began with a write. Its later reads must then go through the log too, to stay in order with the
+    /// writes.
     #[inline]
     pub(crate) fn is_writing(self) -> bool {
         self.first.is_some_and(|(first, _)| first.is_write())
