@@ -41,9 +41,11 @@
 //! ```
 //!
 //! Nodes are numbered from 0. A set of nodes is a number, `"2"`, `"0-4"`, `"5-"`, `"even"`, `"odd"`, `"*"`, the name of
-//! a group, or a list of these. A partition either has `groups`, and then two nodes that are in groups but in no common
-//! one cannot talk (a node in both groups bridges them, a node in none talks to all), or `from` and `to`, in both
-//! directions unless `one_way = true`.
+//! a group, or a list of these.
+//!
+//! A partition has one of two forms. With `groups`, it separates two nodes if each is in a group but no group has both.
+//! A node in two groups can thus talk to both, and a node in none to all. With `from` and `to`, it cuts the links
+//! between those nodes, in both directions unless `one_way = true`.
 //!
 //! This module only parses text; higher layers read the files. Unknown keys, impossible values and contradictions are
 //! refused with the key or the line, and what would have been allowed. Probabilities are percentages in quotes, because
@@ -97,9 +99,10 @@ pub struct Profile {
     partitions: Vec<Partition>,
     /// The gossip topology; empty for a full mesh.
     edges: Vec<Ends>,
-    /// The bytes per second that all links share.
+    /// The bandwidth that all links share, in bytes per second.
     pub(crate) medium: Option<std::num::NonZeroU64>,
-    /// The nodes behind an access point. `None` puts every packet on the medium once.
+    /// The nodes that are behind an access point, if only these use `medium`. With `None`, every packet between any two
+    /// nodes crosses the medium once.
     wireless: Option<Nodes>,
     /// Each node's send rate, over all its links.
     pub(crate) ports: Ports,
@@ -168,7 +171,7 @@ struct Ends {
     one_way: bool,
 }
 
-/// The keys of a link that a table sets.
+/// The link settings that one TOML table sets. For `bandwidth`, `Some(None)` means unlimited.
 #[derive(Clone, Copy, Debug, Default)]
 struct LinkChange {
     latency: Option<Duration>,

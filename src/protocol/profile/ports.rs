@@ -1,5 +1,5 @@
 //! The total rate at which each node of a network profile sends or receives, over all its links. A *port* is a node's
-//! uplink, not a UDP port. `Ports` is named for the send rates, but a second one holds the receive rates.
+//! uplink, not a UDP port. A profile has one `Ports` for the send rates, and another for the receive rates.
 
 use std::num::NonZeroU64;
 
@@ -8,7 +8,7 @@ use super::Nodes;
 /// The rates of one direction, in bytes per second. `None` is unlimited.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ports {
-    /// The rate of the nodes that `named` does not cover.
+    /// The rate of the nodes that no entry of `named` lists.
     pub(super) default: Option<NonZeroU64>,
     /// The sets of nodes that have a rate of their own.
     pub(super) named: Vec<(Nodes, Option<NonZeroU64>)>,
