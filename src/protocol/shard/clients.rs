@@ -1,10 +1,14 @@
 //! The shard's entry points for clients' tasks, and for eviction, backup and restore.
 //!
 //! [`Shard::submit`] follows the path that `protocol::order` names. In eventual mode it executes the task at once
-//! (`protocol::write`). Otherwise it hands the task to `strong`, which sends a write through the primary. A read that
-//! may be stale is answered at once in both modes, and a blocked client is parked.
+//! (`protocol::write`). Otherwise it hands the task to `strong`, and the outcome comes later. A read that may be stale
+//! is answered at once in both modes, and a blocked client is parked.
 //!
 //! A `Moment` is the wall time and the random seed (`dice`) with which a task executes.
+//!
+//! The shard may delay pushes in order to batch them. Before a write, `restore_held_pushes` moves the delayed pushes
+//! back into the output, so that the write's push can join them. After a write, `is_unsettled` makes `Shard::finish`
+//! call `settle`, in which the other components react to it.
 
 use std::collections::VecDeque;
 
@@ -51,6 +55,7 @@ impl Shard {
         if self.halted().is_some() {
             return Some(Outcome::failed(Refusal::NoQuorum));
         }
+        // The task's wall time may show that the clock was set, or that the machine has slept.
         self.check_time(now, moment.wall, output);
         // A task with a ticket may have been sent to another replica before. Only the log knows whether that attempt
         // was applied, so the task is never executed locally.
@@ -123,9 +128,10 @@ impl Shard {
             && task.step.is_write()
             && let Some(conflict) = self.roster.script_conflict(self.wire_level())
         {
-            // Refuse the script, because members might compute different results. But a task with a ticket may be a
-            // retry of one that another replica has run, so its client must not be told that it was refused. The sender
-            // learns only that this attempt did not run, as it alone knows whether there was an earlier one.
+            // Two members' builds might compute different results for this script, so do not run it. A task with a
+            // ticket may be a retry, whose first attempt another replica has run. Its client must then not be told that
+            // it was refused. So answer `TicketUnused`, which says only that this attempt did not run. The node that
+            // forwarded the task knows whether there was an earlier one.
             let failure =
                 ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketUnused);
             self.answered().push((token, Outcome::failed(failure)));
@@ -140,8 +146,8 @@ impl Shard {
         self.strong.answered()
     }
 
-    /// If the outcome is an out-of-memory error, and deleted or expired keys are kept for an absent member, adds advice
-    /// on that member to the error.
+    /// Adds advice to an out-of-memory error if this replica has tombstones or expired keys, and a member is down. That
+    /// member may be what keeps them from being freed.
     #[inline]
     fn with_advice(&self, outcome: Outcome) -> Outcome {
         if let Err(full @ (Failure::OutOfMemory | Failure::Refused(Refusal::OutOfMemory))) =
@@ -161,7 +167,7 @@ impl Shard {
     }
 
     /// Updates this replica with the node's memory limit, eviction policy and usage. `own` is this replica's part of
-    /// the usage.
+    /// the usage. It is subtracted, which leaves the usage of the node's other replicas.
     pub(crate) fn apply_budget(&mut self, budget: &Budget, own: Usage) {
         self.state.apply_budget(budget.limit, budget.usage.bytes - own.bytes, budget.can_evict());
         self.state.set_other_logs(budget.usage.other_logs(own));
@@ -177,7 +183,7 @@ impl Shard {
         usage.with_log(self.log_bytes())
     }
 
-    /// The bytes of the log's tail, which a snapshot includes.
+    /// The bytes of the log's tail: the recent part of the log that this voter keeps, and that a snapshot includes.
     #[inline]
     pub(crate) fn log_bytes(&self) -> usize {
         self.strong.log().tail_bytes()
@@ -266,9 +272,9 @@ impl Shard {
     /// adds the results to `counts`. The queue must be in the order of [`cells`](crate::protocol::restore::cells).
     ///
     /// # Errors
-    /// If the replica does not execute writes by itself now, as in strong mode, or if a missing cell cannot be written.
-    /// In the latter case, earlier keys are restored and counted. The failing key is removed from the queue, and may be
-    /// partly restored if it has many cells.
+    /// If the replica does not execute writes by itself now, as in strong mode, or if it cannot write a cell that it
+    /// lacks. In the latter case, earlier keys are restored and counted. The failing key is removed from the queue, and
+    /// may be partly restored if it has many cells.
     pub fn restore(
         &mut self,
         now: Time,
@@ -277,6 +283,7 @@ impl Shard {
         counts: &mut Restored,
         output: &mut Output,
     ) -> Result<(), RestoreRefused> {
+        // Drop the cells that this cluster is known to have received already.
         skip_known(&self.state, cells, counts);
         if !self.is_local() {
             return Err(RestoreRefused::Strong);
@@ -315,7 +322,8 @@ impl Shard {
         self.state.take_touched()
     }
 
-    /// Returns the shard's wall time. Keys that expire by then may have been reported as expired.
+    /// Returns the shard's wall time. It is an upper bound on the expiry times of the keys that the shard has reported
+    /// as expired.
     pub(crate) fn expired_until(&self) -> WallTime {
         self.state.wall()
     }

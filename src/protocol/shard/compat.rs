@@ -24,6 +24,8 @@ const FIRST_TOKEN: u64 = 1 << 62;
 type ToReply = fn(Outcome) -> Reply;
 
 /// The requests whose tasks have no outcome yet, by their task's token, each with its caller's token.
+///
+/// The `ToReply` converts the outcome once it arrives.
 pub(super) type PendingRequests = BTreeMap<Token, (Token, ToReply)>;
 
 impl Shard {
@@ -41,8 +43,9 @@ impl Shard {
             | Request::OperateInOrder { operation, moment } => {
                 (operation.clone(), Some(moment), Reply::from)
             }
-            // `Push` adds only to a list that exists (`present`), and checks that on this replica's own copy. So it is
-            // refused unless the replica executes requests on that copy, as in eventual mode.
+            // `Push` appends only if the list exists (`present`), and checks that in this replica's own data. That is
+            // possible only while the replica executes requests by itself, as in eventual mode. `Refusal::Later` tells
+            // the caller to use the asynchronous call instead.
             Request::Push { .. } if !self.is_local() => {
                 return Some(Reply::Refused(Refusal::Later));
             }
@@ -66,20 +69,20 @@ impl Shard {
             }
             _ => return None,
         };
-        // Only `Set`, `SetAll` and `Delete` come without a `Moment`. They fail on any reserved key, even a `Delete` of
-        // one that does not exist.
+        // A `Moment` is the time and the random seed of an operation. Only `Set`, `SetAll` and `Delete` come without
+        // one. These three fail on any reserved key, even a `Delete` of one that does not exist.
         if moment.is_none() && operation.keys().iter().any(|key| key.starts_with(RESERVED_PREFIX)) {
             return Some(Reply::Reserved);
         }
-        // Those three requests use no random numbers, so any seed will do.
+        // They use no random numbers, so any seed (`dice`) will do.
         let moment = moment.unwrap_or(Moment { wall: self.state.wall(), dice: 0 });
         let in_order = matches!(request, Request::OperateInOrder { .. });
         let task_token = Token(
             self.pending_requests.last_key_value().map_or(FIRST_TOKEN, |(last, _)| last.0 + 1),
         );
         let mut task = Task::from(operation);
-        // Let this replica check the condition of a `Push` by itself. Otherwise eventual mode would refuse the task as
-        // a conditional write.
+        // Eventual mode normally refuses conditional writes. For a `Push`, let it check the condition in this replica's
+        // own data instead.
         task.context.decides_locally = matches!(request, Request::Push { .. });
         let outcome = self.submit(
             now,
@@ -92,7 +95,8 @@ impl Shard {
         outcome.map(to_reply)
     }
 
-    /// Moves the outcomes of pending requests into the output's replies.
+    /// Takes the finished outcomes of this adapter's tasks, and adds their replies to `output`. The outcomes of other
+    /// tasks stay queued for the shard's caller.
     #[inline]
     pub(super) fn reply_to_pending(&mut self, output: &mut Output) {
         if self.pending_requests.is_empty() {

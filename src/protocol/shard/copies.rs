@@ -17,7 +17,8 @@ use crate::protocol::strong::event::StrongInput;
 use crate::protocol::wire::boundary::{Output, Reply};
 use crate::protocol::wire::outcome::Token;
 
-/// The delay before a query is first repeated, in addition to the link's round trip. The total doubles each time.
+/// The delay before a query is first repeated, in addition to the link's round trip. The delay doubles with each
+/// repetition, up to `RETRY_DELAY_MAX`.
 pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 const _: () = assert!(RETRY_DELAY_MAX.as_millis() < QUERY_LIFETIME.as_millis());
@@ -71,7 +72,8 @@ impl Copies {
                 }
             };
             self.queried.insert(peer, (now, delay.min(RETRY_DELAY_MAX)));
-            // In strong mode, the peer may lack the write only because batching holds back its decision.
+            // In strong mode, the peer may lack the write only because this node delays its decisions to batch them.
+            // Send them now.
             shard.run_strong(now, StrongInput::SendDecisions, output);
             // `awaits_yes` keeps the query open for the second answer.
             let requester = DotRequester { token: self.token, awaits_yes: true };

@@ -1,7 +1,7 @@
-//! Selects the large values in a shard's message, which are split off from its frame.
+//! Finds the large values in a shard's encoded message, so that they can be sent apart from the rest of it.
 //!
-//! `protocol::transfer` sends each such *part* separately, and only once per receiver. The message's `Kind` and
-//! `Subject` tell it what the message is for, and which cells or requests it carries.
+//! `protocol::transfer` sends each such *part* only once per receiver. This file also labels the message for that
+//! module: the `Kind` says what the message is for, and the `Subject` lists the cells or requests in it.
 
 use bytes::Bytes;
 
@@ -16,6 +16,7 @@ use crate::protocol::wire::strong_message::StrongMessage;
 /// Marks the parts to split off from `frame`, the encoding of `envelope`. Returns `None` if the frame is sent
 /// unchanged.
 pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSplitter<'a>> {
+    // A frame that is too short for the smallest kind of part, that of a log entry, has no parts at all.
     if !MessageSplitter::may_have_entry_parts(frame.len()) {
         return None;
     }
@@ -41,6 +42,7 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSp
         }
         Message::Strong(message) => match &**message {
             StrongMessage::Core { bytes, .. } => {
+                // With `Purpose::Forward`, a backup passes its clients' entries to the primary.
                 let kind =
                     if Purpose::of(bytes) == Purpose::Forward { Kind::Request } else { Kind::Log };
                 // The consensus library's message is the last field of the frame.
@@ -59,6 +61,7 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSp
                 let ids = outcomes.iter().map(|(id, _)| *id).collect();
                 Some(splitter.with_subject(Subject::Requests(ids)))
             }
+            // A state transfer to a voter that has fallen behind.
             StrongMessage::Install(install) => split_values(Kind::Delta, &install.chunk.writes),
             _ => None,
         },
@@ -66,6 +69,7 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSp
     }
 }
 
+/// Returns the dots of all cells in `writes`.
 fn dots(writes: &[Write]) -> impl Iterator<Item = Dot> {
     writes
         .iter()

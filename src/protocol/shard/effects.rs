@@ -32,8 +32,8 @@ impl Shard {
             Effect::DiffersFrom(voter) => self.on_mismatch_with_voter(now, voter, output),
             Effect::Retire { node, may_return } => _ = self.retire(now, node, may_return, output),
             Effect::DeclareFlag => {
-                // Rewrite this node's roster entry if its declaration, which has the `--consistency` flag, is out of
-                // date.
+                // A member's roster entry declares some of its settings to its peers, among them the `--consistency`
+                // flag. Rewrite this node's entry if that declaration is out of date.
                 let own = self.config().node;
                 let is_enrolled = self.roster.active(own) == Some(self.config().origin);
                 if is_enrolled && self.roster.declaration(own) != self.declaration().as_ref() {

@@ -1,23 +1,25 @@
-//! Decides how to sync with a peer when a link comes up, as when a laptop reconnects. The entry point is
-//! [`Shard::receive_handshake`]:
+//! Decides how to sync with a peer when a link comes up, as when a laptop reconnects. Both replicas send a handshake,
+//! and each passes the other's to [`Shard::receive_handshake`]:
 //!
 //! | The handshake shows that | This replica |
 //! |---|---|
 //! | the peer has another history (`strong::history`) | exchanges no data with it |
-//! | strong mode began without some of its writes | receives but sends no data, until they have merged (`strong::late`) |
-//! | some of those writes cannot merge | resyncs: it sends no data until it has joined a peer's copy |
-//! | it is damaged, lacks writes of its own, or has collected tombstones while alone | resyncs likewise |
+//! | this replica has late writes (`strong::late`) | receives data, but sends none until those writes have merged |
+//! | some of its late writes cannot merge | resyncs: it sends no data until it has joined a peer's copy |
+//! | this replica is damaged, or has lost writes that it made | resyncs |
+//! | this replica ran alone and collected tombstones, and now meets a cluster | resyncs |
 //! | the peer's Lamport counter is implausibly high | quarantines the peer |
-//! | it missed a fold | applies the fold if it can, and otherwise joins the peer's copy |
-//! | it was retired, or its directory is an old copy | takes a new origin, keeps its data, and repeats the handshake |
-//! | it lacks tombstones that the peer has collected, past the backlog | joins the peer's copy, and serves meanwhile |
-//! | none of these holds | opens the link, and ordinary rounds merge both sides' writes |
+//! | this replica missed a fold | applies the fold if it can, and otherwise joins the peer's copy |
+//! | this node was retired, or its data directory is an old copy | takes a new origin and repeats the handshake |
+//! | this replica missed tombstones that the peer has since collected | joins the peer's copy, and serves meanwhile |
+//! | none of these applies | starts gossip on the link, and ordinary rounds merge both sides' writes |
 //!
-//! [`Shard::join`] carries out a join in one step; `lifecycle::join` decides which cells it keeps. A replica without
-//! data resyncs wherever the table says that it joins.
+//! A replica keeps its data when it takes a new origin. A replica without data resyncs wherever the table says that it
+//! joins. [`Shard::join`] applies a join atomically, and `lifecycle::join` decides which cells it keeps.
 //!
-//! A peer's `Clearance` says whether a node accepts that peer's data. The *source* is the peer whose full copy this
-//! replica fetches. Some released names need translating:
+//! Each node gives each peer a `Clearance`, which says whether it accepts that peer's data, and reports it in the
+//! handshake. To open or close a link here means to start or stop gossip on it; the connection stays up. The source is
+//! the peer whose full copy this replica fetches. Some released names need translating:
 //!
 //! - `Message::Greet` carries a handshake.
 //! - `Handshake::filling`: the sender wants a full copy from the receiver, and sends it no data meanwhile.
@@ -70,8 +72,8 @@ impl Shard {
         else {
             return;
         };
-        // Add what the peer must know about the consistency mode: this node's view of the voters, whether it executes
-        // writes on its own copy, and the mode in which a new cluster should start.
+        // Add what the peer must know about the consistency mode: this node's view of the voters (`knows`), whether it
+        // serves requests in eventual mode (`direct`), and the mode in which a new cluster should start (`start`).
         let (view, is_local) = (self.view(), self.service() == ServiceState::Local);
         let (group_info, start) =
             (voters::group_info(view, peer), self.strong.switch().start(view));
@@ -79,7 +81,9 @@ impl Shard {
         if self.state.fold().is_some()
             && self.gossip.peers().live(peer).is_some_and(|link| link.is_stale)
         {
-            // The peer has missed a fold. This special rank makes it adopt ours, whatever its roster says.
+            // The peer has missed a fold. When two nodes each need the other's copy, the one with the lower `Rank`
+            // joins first, and the rank normally depends on the number of members. Claim the highest number, so that
+            // the peer adopts this node's fold whatever its roster says.
             handshake.rank.members = Rank::SUCCESSOR;
         }
         self.state.sender().send(peer, Lane::Push, Message::Greet(Box::new(handshake)), output);
@@ -120,19 +124,21 @@ impl Shard {
             return self.suspend_other_generation(now, peer, &handshake, output);
         }
         if handshake.yours > self.state.config().incarnation && handshake.yours <= INCARNATION_MAX {
-            // The data directory is an old copy: peers know a later incarnation, and would reject this one.
+            // The peer knows a later incarnation of this node, so the data directory is an old copy. Peers would reject
+            // the current incarnation, so begin one with a higher number than they know.
             self.renew_origin(now, handshake.yours, output);
             return;
         }
         self.run_strong(now, StrongInput::PeerLedger(from, &handshake), output);
         if handshake.filling {
-            // The peer is about to join a full copy, so an earlier comparison of its cells is obsolete.
+            // The peer is about to join a full copy, which may change its cells. So forget that they differed from
+            // ours.
             self.gossip.forget_difference(peer);
         }
 
         let Some(is_new_incarnation) = self.roster.record_handshake(peer, origin, &handshake)
         else {
-            // The handshake is outdated, or there is no room for the peer.
+            // The handshake is outdated, or there is no room for the peer. Count it as a rejected message.
             self.state.counters_mut().messages_gated += 1;
             if self.roster.is_older(peer, handshake.incarnation) {
                 self.request_handshake(now, peer, output);
@@ -146,6 +152,8 @@ impl Shard {
         if is_new_incarnation {
             self.gossip.close(&mut self.state, peer, output);
         }
+        // This node has only ever run alone, and now meets a cluster. None of its members has the dots whose tombstones
+        // this node has collected, so all would have to join this node's copy. This node resyncs instead.
         if self.has_unrelated_history(&handshake)
             && self.begin_resync(now, Distrust::Behind, Some(peer), output)
         {
@@ -169,8 +177,9 @@ impl Shard {
         output: &mut Output,
     ) {
         self.gossip.close(&mut self.state, peer, output);
-        // The peer may have been started from a backup that predates this cluster's last fold, which it cannot tell by
-        // itself. In that case mark its link as stale, so that the reply carries `Rank::SUCCESSOR`.
+        // The peer may have been started from a backup that is older than this cluster's last fold. Only this node can
+        // detect that, by comparing the fold with the peer's vector. It then marks the link as stale, so that its reply
+        // tells the peer to adopt the fold (`Rank::SUCCESSOR`).
         let is_stale = self.state.fold().is_some_and(|it| it.is_successor_of(&handshake.digest.0));
         let has_changed = self.gossip.suspend(&mut self.state, peer, is_stale, output);
         if has_changed || handshake.asks {
@@ -194,8 +203,8 @@ impl Shard {
         true
     }
 
-    /// The last step of a handshake: checks the peer's vector, merges its roster entry, and opens the link as far as
-    /// both sides' clearances allow.
+    /// The last stage of a handshake: checks the peer's vector, merges the peer's roster entry, and decides the peer's
+    /// clearance. Then acts on the clearance that the peer has given this node, and opens the link.
     fn decide_clearance(
         &mut self,
         now: Time,
@@ -211,8 +220,10 @@ impl Shard {
             self.begin_resync(now, Distrust::Amnesia, None, output);
             return;
         }
-        // The peer must hold this node's horizon, and all that it has reported before. Otherwise it has to join a full
-        // copy first. That is not checked while this node itself waits for a full copy.
+        // The peer must have every dot whose tombstone this node may have collected (the horizon), because rounds can
+        // no longer deliver those deletes. It must also still have every dot that it has reported earlier. Otherwise
+        // its clearance is `Behind`, and it has to join a full copy. A node that waits for a full copy itself skips
+        // this check.
         let is_covered = self.gossip.awaits_full_copy(&self.state, peer)
             || self.collection.is_covered_by(&self.state, peer, origin, peer_vector);
         if !self.roster.has_ended(peer, handshake.incarnation)
@@ -223,10 +234,13 @@ impl Shard {
         }
         self.read_clocks(now);
         let clearance = self.roster.clearance(peer, origin, &handshake, is_covered);
+        // Note the peer's vector as the state that this node has to catch up with.
         self.gossip.record_target(&self.state, peer, &handshake, clearance);
         if let Some(has_enrolled) = self.on_own_clearance(now, peer, epoch, &handshake, output) {
             handshake.asks |= has_enrolled;
             let vector = &handshake.digest.0;
+            // The two vectors can be compared dot by dot only in the same epoch and after the same fold, which a
+            // vector's `marker` identifies.
             let is_comparable =
                 epoch == self.state.epoch() && vector.marker() == self.state.vector().marker();
             if self.hard_state().has_late_writes && handshake.shares_writes() && is_comparable {
@@ -239,8 +253,9 @@ impl Shard {
         }
     }
 
-    /// Deletes the keys with late writes that have expired while this node was offline. That must happen before any
-    /// data of the peer is merged. `vector` and `fold` are the peer's.
+    /// Deletes the keys that consist of this node's late writes and have expired while it was offline. This must happen
+    /// before any of the peer's data is merged, or the expired content and its TTL could mix with a newer key of the
+    /// same name. `vector` and `fold` are the peer's.
     fn expire_late_keys(
         &mut self,
         vector: &VersionVector,
@@ -252,8 +267,8 @@ impl Shard {
         late::delete_expired(&mut self.writer(), &ledger, peer_context, output);
     }
 
-    /// Compares the two replicas' folds. If the peer's is later, applies it or requests a full copy. While the folds
-    /// differ, the link is suspended. Returns whether to continue processing the handshake.
+    /// Compares the two replicas' last folds. If the peer's is later, this node applies it or requests a full copy.
+    /// While the folds differ, the link carries no gossip. Returns whether to continue processing the handshake.
     fn reconcile_folds(
         &mut self,
         now: Time,
@@ -266,10 +281,10 @@ impl Shard {
         if handshake.filling || self.gossip.awaits_full_copy(&self.state, peer) || theirs == ours {
             return true;
         }
-        // During a mode switch, take a fold only from a member that is fenced too. Any other would not be part of the
-        // switch's base.
+        // While this node is fenced for a mode switch, it takes a fold only from a member that takes part in the same
+        // switch. Another member's fold would not be among the writes with which the strong epoch starts.
         if theirs > ours && self.fence_admits(peer) {
-            // Apply the fold directly only if it is not from before the last switch to strong mode.
+            // A fold from before the last switch to strong mode is not applied directly. It takes a full copy.
             let last_strong_epoch = self.ledger().opened.as_ref().map(|opened| opened.epoch);
             let fold = self.state.store().fold_record(handshake.digest.0.marker());
             if let Some(fold) = fold.filter(|fold| {
@@ -291,8 +306,9 @@ impl Shard {
         false
     }
 
-    /// Acts on this node's clearance: the membership status that the peer's handshake reports for it. Returns whether
-    /// this node has rewritten its roster entry, or `None` if the handshake must start over.
+    /// Acts on the clearance that the peer has given this node. Returns whether this node has rewritten its own roster
+    /// entry, which the peer then needs in another handshake. Returns `None` if the caller must stop here, because this
+    /// node takes a new origin or has requested a full copy.
     fn on_own_clearance(
         &mut self,
         now: Time,
@@ -302,6 +318,8 @@ impl Shard {
         output: &mut Output,
     ) -> Option<bool> {
         match handshake.clearance_of(self.state.config().origin) {
+            // The peer's roster has no entry for this node's origin. Write the entry again if it may have lost to
+            // another.
             Some(Clearance::Unknown)
                 if self.roster.must_enroll(
                     &self.state,
@@ -317,7 +335,8 @@ impl Shard {
                 self.renew_origin(now, 0, output);
                 None
             }
-            // This node lacks the peer's horizon, and must join its copy. If the peer lacks ours too, the lower rank
+            // This node has missed tombstones that the peer has collected, so it must join the peer's copy. The peer
+            // may likewise have missed tombstones that this node has collected. Then only the one with the lower rank
             // begins.
             Some(Clearance::Behind)
                 if !self.gossip.awaits_full_copy(&self.state, peer)
@@ -331,8 +350,8 @@ impl Shard {
         }
     }
 
-    /// Completes a handshake: opens the link in the directions that both sides' clearances allow, and replies if
-    /// needed. Then starts to sync.
+    /// Completes a handshake: allows gossip in the directions that both sides' clearances permit, and replies if
+    /// needed. Then starts a resync, the fetch of a full copy, or the first round.
     fn open_link(
         &mut self,
         now: Time,
@@ -348,6 +367,7 @@ impl Shard {
         else {
             return;
         };
+        // Note how many dots the peer has, in case this node has to choose a source for a full copy.
         self.gossip.record_holder(&self.state, peer, handshake.digest.0.dots());
         if handshake.asks || link_change.must_send_clearance {
             self.send_handshake(now, peer, output);
@@ -363,7 +383,8 @@ impl Shard {
     }
 
     /// Switches to a new origin and keeps all data. The old origin's messages that are still in flight are ignored from
-    /// now on. The new incarnation's number is greater than this node's current one, and than `after`.
+    /// now on. The new incarnation's number is greater than this node's current one, and than `known_incarnation`,
+    /// which is the highest that a peer has reported for this node, or 0.
     ///
     /// Returns `false`, and changes nothing, if it is too soon for another incarnation or this node is leaving the
     /// cluster.
@@ -438,6 +459,7 @@ impl Shard {
         self.state.counters_mut().rebuilds += 1;
         self.writer().begin_incarnation(0, output);
         self.gossip.close_all(&mut self.state, output);
+        // `Differs` means that this node has other cells than the voters under the same dots.
         if reason == Distrust::Differs {
             // The resync replaces the cells, so the differences found so far are obsolete.
             self.gossip.give_up_repair();
@@ -448,15 +470,16 @@ impl Shard {
         true
     }
 
-    /// Looks for a peer that can send a full copy. A resyncing node without a source does this instead of a round. If
-    /// all peers have been resyncing too for long enough, it continues with its own data.
+    /// Looks for a peer that can send a full copy. A resyncing node without a source calls this instead of starting a
+    /// round. If all its peers are resyncing too, none can send a copy. After a waiting time, the node then ends the
+    /// resync with its own data.
     pub(crate) fn seek_source(&mut self, now: Time, output: &mut Output) {
         if self.gossip.source().is_some() {
             return;
         }
         let peers: Vec<_> = self.gossip.peers().ids().collect();
-        // A node that was left out of a switch needs the switch's base. Any member may have that, so the node gives up
-        // only when it is linked with all of them.
+        // A node that was left out of a switch to strong mode needs the writes with which the strong epoch started. An
+        // unreachable member may have them, so such a node does not give up until it has links to all members.
         let has_all_links =
             self.roster.actives().all(|(node, _)| self.gossip.is_linked(&self.state, node));
         let has_no_source = peers.iter().all(|peer| self.fills_itself(*peer))
@@ -497,14 +520,17 @@ impl Shard {
             self.state.raise_lamport(stamp.lamport);
             self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), is_join, output);
         }
-        // Record a conflict for each key that survives a delete or an expiry at the peer.
+        // The peer may have deleted a key, or let it expire, while this node wrote to it. If the key survives through
+        // those writes, record a conflict.
         self.state.record_surviving_keys(removed_stamps, &kept, output);
+        // Replaying the old journal would bring back any dots that the join has dropped (`shrinks`).
         let rewrites_journal = shrinks || running_resync.is_some_and(|resync| resync.is_resumed);
         self.state.end_join(vector, horizon, rewrites_journal, output);
         drop(multi_key_guard);
         if !orphans.is_empty() && self.state.has_journal() {
-            // Send no handshake until the orphans are durable. If a peer learned their dots and this node then crashed,
-            // the next join would remove their cells as deleted.
+            // Send no handshake until the orphans are durable. Suppose that a peer learned their dots, and this node
+            // crashed before the join was on disk. At the next join the peer would have those dots but not their cells.
+            // That looks like a delete, so this node would remove the cells.
             self.resync.await_sync(self.state.request_sync_token(output));
             output.append.urgent = true;
         }
@@ -529,8 +555,9 @@ impl Shard {
         keys.iter().filter_map(highest).collect()
     }
 
-    /// Drops the members' reports from before a join, and renews this node's origin, roster entry and expiry claim as
-    /// needed.
+    /// Resets the state that a join makes obsolete. It forgets the vectors that members have reported. As needed, it
+    /// also renews this node's origin, its roster entry, and its statement of which expired keys may be purged (its
+    /// claim; see `lifecycle::expiry`).
     fn restart_after_join(
         &mut self,
         now: Time,
@@ -544,8 +571,10 @@ impl Shard {
         self.collection.forget_reports(&self.roster);
         self.gossip.forget_reports();
         self.folding.restart_pruning(now);
-        // Take a new origin: the old one's reports may no longer be true, and its counter increments may be orphans. A
-        // resync already took one when it began.
+        // Take a new origin, for two reasons. Peers remember the vectors that the old origin has reported, and the join
+        // may have dropped some of those dots. And an origin's count includes all its earlier increments, of which some
+        // may now be orphans. A resync took a new origin when it began, and needs another only if the fold drops that
+        // one.
         let origin = self.state.config().origin;
         if !was_resync || self.state.fold().is_some_and(|it| it.drops(origin)) {
             self.writer().begin_incarnation(0, output);

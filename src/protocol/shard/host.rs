@@ -38,12 +38,13 @@ impl Shard {
         self.backlog.bytes(&self.state, &self.roster)
     }
 
-    /// The limit of `backlog_bytes`, summed over the node's replicas.
+    /// The node's limit for the sum of `backlog_bytes` over all its replicas (`--backlog-size`).
     pub(crate) fn backlog_size(&self) -> usize {
         self.backlog.size(&self.state)
     }
 
-    /// Sets how much memory the node's other replicas keep for retired members.
+    /// Tells this replica the sum of `backlog_bytes` over the node's other replicas, which counts towards the same
+    /// limit.
     pub(crate) fn share_backlog(&mut self, other_bytes: usize) {
         self.backlog.set_other_bytes(other_bytes);
     }
@@ -52,15 +53,17 @@ impl Shard {
         &self.eviction
     }
 
-    /// Pushes the log's and the roster's writes even if `Config::eager` is off, as a server does. The simulator leaves
-    /// those writes to rounds too, to show that no push is needed.
+    /// Makes this shard push the writes of the log and the roster even if `Config::eager` is off. A server always calls
+    /// this. The simulator leaves those writes to rounds, to show that correctness does not depend on any push.
     pub(crate) fn always_push_internal_writes(&mut self) {
         self.gossip.always_push_internal_writes();
     }
 
-    /// Starts a push round with one peer at once, if eager pushes are off and no delta is being sent. A node that is
-    /// about to stop or leave calls this instead of waiting for the next round.
+    /// Starts a round at once, which sends one peer the writes that it lacks. A node that is about to stop or leave
+    /// calls this instead of waiting for the next round. Does nothing if eager pushes are on, or if a delta is already
+    /// being sent.
     pub(crate) fn push_round_now(&mut self, now: Time, output: &mut Output) {
+        // `is_open_to` means that the link carries writes in both directions.
         let peer = self.peers().find(|peer| self.is_open_to(*peer));
         let (deltas_being_sent, _) = self.exchanges();
         if let Some(peer) = peer.filter(|_| !self.config().eager && deltas_being_sent == 0) {
@@ -69,7 +72,8 @@ impl Shard {
         }
     }
 
-    /// Returns an upper bound on how many of the writes held here a peer lacks, based on past rounds.
+    /// Returns an upper bound on how many of this replica's writes a peer lacks, based on past rounds. It includes the
+    /// writes of all origins.
     pub(crate) fn lag_max(&self, peer: NodeId) -> u64 {
         self.gossip.lag_max(&self.state, peer)
     }
@@ -89,8 +93,8 @@ impl Shard {
         self.state.transfers_mut().take_packets()
     }
 
-    /// Notifies peers that their routed batches are still pending here, so that those do not time out. Each batch is
-    /// given by its sender and id.
+    /// Tells peers that the batches of calls which they have routed to this replica are still waiting here, so that
+    /// those do not time out. Each batch is given by its sender and id.
     pub(crate) fn report_pending(
         &mut self,
         now: Time,
@@ -99,12 +103,14 @@ impl Shard {
         self.state.transfers_mut().report_pending(now, batches);
     }
 
-    /// Marks the following tasks as another client's. They may overtake the earlier tasks of this output.
+    /// Says that the tasks submitted from now on come from another client. Strong mode keeps the order of one client's
+    /// tasks, but may let the next client's overtake them.
     pub(crate) fn next_client(&mut self) {
         self.strong.end_run();
     }
 
-    /// Links a simulated node with all others at once.
+    /// Starts a simulated node with working links to all of the sorted `ids`, without any handshakes. All those
+    /// replicas must be empty and keep no roster.
     #[cfg(feature = "cli")]
     pub(crate) fn assume_links(
         &mut self,
@@ -114,7 +120,8 @@ impl Shard {
         self.gossip.assume_links(&mut self.state, ids, round_trip);
     }
 
-    /// Returns the live peers whose recorded round trip differs from `current`, each with the current value.
+    /// Returns the live peers whose round trip, as `current` reports it, differs from the one that this shard has
+    /// recorded. Each comes with the new value.
     pub(crate) fn changed_round_trips(
         &self,
         current: impl Fn(NodeId) -> Option<std::time::Duration>,
@@ -126,7 +133,8 @@ impl Shard {
             .collect()
     }
 
-    /// Sets the members that must give up their votes.
+    /// Sets the members that must give up their votes, as the placement table says. Strong mode is polled if they have
+    /// changed.
     pub(crate) fn set_abstaining(
         &mut self,
         now: Time,
@@ -139,13 +147,14 @@ impl Shard {
         }
     }
 
-    /// The incarnations under which this replica has written.
+    /// The numbers of the incarnations under which this replica has written, the current one last. An incarnation and
+    /// the node's id together determine an origin.
     pub(crate) fn incarnations(&self) -> Vec<u64> {
         [self.roster.ended_incarnations(), &[self.config().incarnation]].concat()
     }
 
-    /// Adopts the incarnations of this node's earlier, deleted replica of the shard, so that their writes keep this
-    /// node's name.
+    /// Takes over the `incarnations` of a replica of this shard that this node had earlier, and has deleted. The writes
+    /// of that replica are then still attributed to this node.
     pub(crate) fn inherit_incarnations(&mut self, ended_incarnations: Vec<u64>) {
         self.roster.record_ended(&self.state, ended_incarnations);
     }
@@ -158,8 +167,8 @@ impl Shard {
         self.state.notify(notice);
     }
 
-    /// Enables records of the writes that lose a conflict. The caller must then call [`Self::take_losses`] with each
-    /// output.
+    /// Makes the store keep a record of each write that loses a conflict. The caller must then call
+    /// [`Self::take_losses`] with each output.
     pub(crate) fn record_losses(&mut self) {
         self.state.store_mut().enable_loss_records();
     }
@@ -170,6 +179,7 @@ impl Shard {
         self.state.store_mut().take_losses(now)
     }
 
+    /// Takes the messages for the operator, which the caller logs.
     pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
         self.state.take_notices()
     }
@@ -179,7 +189,9 @@ impl Shard {
         self.state.raise_level(level);
     }
 
-    /// Takes the dots of the late writes that this member has just begun to gossip again (`strong::late`).
+    /// Once this member serves again after it had late writes (`strong::late`), takes the last dot of each origin of
+    /// those writes. The node then routes its clients only to replicas that have these dots, so that they read their
+    /// own writes.
     pub(crate) fn take_resumed_late_dots(&mut self) -> Vec<Dot> {
         self.strong.take_resumed_late_dots()
     }

@@ -1,8 +1,13 @@
 //! Queries on a shard about the members, start-up and the completeness of this replica's data.
 //!
-//! `has_joined` means that start-up has linked this node with its cluster and caught up. `fills_itself` says whether a
-//! peer waits for a full copy, and `Handshake::filling` whether its sender does. `HardState::is_unsynced` records
-//! durably that a long catch-up is incomplete.
+//! Some names from other modules need a word:
+//!
+//! - `has_joined` means that start-up has linked this node with its cluster and caught up. It does not refer to the
+//!   join with a full copy.
+//! - `fills_itself` says whether a peer waits for a full copy, and `Handshake::filling` whether the handshake's sender
+//!   does.
+//! - `gossip.source()` is the peer whose full copy this node is fetching, if any.
+//! - `HardState::is_unsynced` records durably that a long catch-up is incomplete.
 
 use super::Shard;
 use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
@@ -39,18 +44,19 @@ impl Shard {
             || self.roster.member(peer).is_some() && !self.is_foreign(peer)
     }
 
-    /// The linked peers that serve as another cluster, with their names.
+    /// The linked peers that belong to another cluster which still serves clients, with their names.
     pub(crate) fn separate_peers(&self) -> Vec<(NodeId, Option<String>)> {
         self.strong.generations().separate_peers(self.view())
     }
 
-    /// Returns a warning to append to any advice to continue without the absent members, if doing so could split the
-    /// cluster.
+    /// Returns a warning if continuing without the absent members could split the cluster. Callers append it when they
+    /// advise the operator to do that.
     pub(crate) fn split_warning(&self) -> Option<&'static str> {
         mode::split_warning(self.view())
     }
 
-    /// Whether `is_in` holds for a majority of the members that count towards majorities.
+    /// Whether `is_in` holds for a majority of the active members. Resting members do not count, unless all of them
+    /// rest.
     pub(crate) fn is_majority(&self, is_in: impl Fn(NodeId) -> bool) -> bool {
         self.roster.is_majority(&[], is_in)
     }
@@ -88,13 +94,18 @@ impl Shard {
         others.map(move |(node, _)| (node, self.roster.levels(node).max))
     }
 
-    /// Whether the roster is complete enough to raise the wire level: this node has caught up with its cluster, is in a
-    /// mode switch, or expects no cluster. It is false while the node resyncs or leaves.
+    /// Whether this node can trust its roster to list all members. Only then may it raise the wire level, because a
+    /// member that it does not know of might not support the next one.
+    ///
+    /// That is so if the node has caught up with its cluster, if it takes part in a mode switch whose members are all
+    /// in its roster, or if it expects no peers and has finished its start-up. It is never so while the node resyncs or
+    /// leaves.
     pub(crate) fn knows_all_members(&self, now: Time) -> bool {
-        // With `alone_after`, a node that starts in strong mode and finds no peer begins a cluster by itself.
+        // `alone_after` is set only for a node that may begin a cluster by itself if it finds no peer.
         let may_be_alone = self.launched().is_some() && self.state.config().alone_after.is_some();
-        // A switch names all members, so the roster is complete once it lists them. The wire level must be able to rise
-        // then, because the new epoch keeps the level at which it begins.
+        // A switch names the members that take part (`fenced_with`), so the roster is complete once it lists them. The
+        // node must not wait for the end of its start-up then: the new epoch keeps the wire level at which it begins,
+        // so the level has to rise before that.
         let is_listed = |node: &NodeId| self.roster.active(*node).is_some();
         let is_switching = self.launched().is_some()
             && self.view().is_fenced()
@@ -104,7 +115,8 @@ impl Shard {
             && !self.roster.is_leaving()
     }
 
-    /// Returns what this node's roster entry should declare, or `None` before `launch`.
+    /// Returns the declaration for this node's roster entry, in which it tells the other members about itself, or
+    /// `None` before `launch`.
     pub(crate) fn declaration(&self) -> Option<Declaration> {
         let launch = self.launched()?;
         let (site, dialect) = (Some(launch.site), launch.dialect.cloned());
@@ -119,9 +131,11 @@ impl Shard {
         }))
     }
 
-    /// Whether this node has collected tombstones and has never had a peer, while the handshake's sender belongs to a
-    /// cluster of several members that shares no history with it. Such a node must resync, which drops its horizon.
-    /// Otherwise every member of that cluster would lack the horizon, and would have to join this node's copy.
+    /// Whether this node has only ever run alone and has collected tombstones, and now meets a cluster of several
+    /// members with which it has no origin in common.
+    ///
+    /// No member of that cluster has the dots in this node's horizon, so every one of them would have to join this
+    /// node's full copy. To spare them that, this node resyncs instead, which drops its horizon.
     pub(crate) fn has_unrelated_history(&self, handshake: &Handshake) -> bool {
         let is_unknown = |origin| self.state.context().last(origin, u64::MAX) == 0;
         !self.state.horizon().is_empty()
@@ -159,8 +173,10 @@ impl Shard {
         self.gossip.far_ahead(&self.state).any(is_awaited)
     }
 
-    /// Records durably when a long catch-up begins and ends. After a restart only a peer can show that it has ended, so
-    /// nothing changes until a peer has sent its vector (`has_target`).
+    /// Records durably when a long catch-up begins and ends, so that the node still knows of it after a restart.
+    ///
+    /// Right after a restart no peer is known to be ahead, so the catch-up would seem to have ended. The record
+    /// therefore changes only once a linked peer has reported its version vector (`has_target`).
     pub(super) fn record_catch_up(&mut self, output: &mut Output) {
         if (self.gossip.is_far_behind() || self.hard_state().is_unsynced)
             && self.gossip.has_target()
@@ -175,6 +191,7 @@ impl Shard {
         self.startup.as_ref().is_some_and(|it| it.is_starting(self.peers().next().is_some()))
     }
 
+    /// Returns the facts from which `Startup` decides whether start-up has finished.
     pub(crate) fn startup_view(&self) -> StartupView {
         let members = self.roster.actives().map(|(node, _)| node);
         StartupView {
@@ -200,7 +217,8 @@ impl Shard {
         self.is_resync_pending() || has_yet_to_join
     }
 
-    /// Whether a resync or a join is running or due, or late writes have yet to merge.
+    /// Whether a resync or a join is running or due, or late writes have yet to merge. `left_out` means that a resync
+    /// is due because this member missed a switch.
     pub(crate) fn is_resync_pending(&self) -> bool {
         self.state.integrity().is_resyncing()
             || self.hard_state().left_out
@@ -213,9 +231,15 @@ impl Shard {
         self.replica_state().is_current() && self.service().is_serving() && self.reaches_voters()
     }
 
-    /// Whether this node may lead a fold now: the wire level has folds (22), and this node has the lowest id of the
-    /// members that folding waits for, and open links to all of them. No switch, recovery, resync or departure may be
-    /// in progress.
+    /// Whether this node may lead a fold now. All of these must be true:
+    ///
+    /// - The cluster's wire level has folds, which came with level 22.
+    /// - Of the active members and the retired ones with a backlog, this node has the lowest id, and it exchanges
+    ///   writes with all of them.
+    /// - Neither this node nor any peer is leaving, or is waiting for a full copy.
+    /// - This node has the writes that the last strong epoch began with (its base). If that epoch has ended, it also
+    ///   has all of the log's writes (`ledger.is_ready`).
+    /// - No switch or recovery is running, and no recovery has superseded this node's generation.
     pub(crate) fn leads_folds(&self) -> bool {
         let (own, ledger) = (self.state.config().node, self.ledger());
         // A member that has left is still handing over its writes.
@@ -243,8 +267,11 @@ impl Shard {
             && !is_history_changing()
     }
 
-    /// Returns the members that this starting node replaces: first the latest of them, whose `--consistency` flag it
-    /// inherits, and then the whole list, of which it must retire the active ones.
+    /// Returns the absent members that this starting node replaces, such as the old identity of a machine that has lost
+    /// its data directory. The node must retire those that are still active.
+    ///
+    /// The first value is the one whose `--consistency` flag the node inherits: of those with its name or site, the one
+    /// with the latest roster entry, where active members come first. The second value is the whole list.
     pub(crate) fn predecessors(&self, startup: &Startup) -> (Option<NodeId>, Vec<NodeId>) {
         let mut nodes = self.roster.predecessors(
             &self.state,
@@ -252,12 +279,13 @@ impl Shard {
             startup.launch().site,
             startup.is_new(),
         );
+        // A member that was linked during this start-up has run at the same time, so this node does not replace it.
         nodes.retain(|node| !startup.has_met(*node));
         let recency =
             |node: &NodeId| (self.roster.active(*node).is_some(), self.roster.stamp(*node));
         let latest = nodes.iter().copied().max_by_key(recency);
-        // In a partitioned cluster, a durable node that is down may return with data, so it keeps its place whatever
-        // the control shard's mode is.
+        // In a partitioned cluster, a node with a data directory that is down may return with data. A newcomer does not
+        // replace it, although the control shard is always in strong mode.
         let keeps_absent =
             self.state.config().shard == ShardId::CONTROL && self.state.has_journal();
         if nodes.is_empty()
@@ -266,8 +294,8 @@ impl Shard {
             && self.is_strong_mode()
             && voters::reaches_voter_majority(self.view())
         {
-            // Whatever its name, a newcomer takes the place of a voter that is down. That is safe in strong mode, where
-            // the absent voter cannot accept writes on its own.
+            // No member matches, so this new node replaces a voter that is down, whatever that voter's name. That is
+            // safe in strong mode, where the absent voter cannot accept writes on its own.
             let mut members = self.roster.actives().map(|(node, _)| node);
             nodes.extend(members.find(|node| {
                 self.votes(*node)

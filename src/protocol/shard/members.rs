@@ -1,7 +1,8 @@
 //! Maintains the shard's membership: writes roster entries, admits peers' messages, raises the wire level and drives
 //! start-up.
 //!
-//! A node *enrolls* by writing its own roster entry. The entry's *declaration* has the node's settings and flags.
+//! A node *enrolls* by writing its own roster entry. Besides the member's state, an entry has a *declaration*: further
+//! facts about the member, such as its `--consistency` flag and whether it is resting.
 
 use super::Shard;
 use crate::protocol::lifecycle::roster::{RosterAction, entry_cell};
@@ -32,11 +33,15 @@ impl Shard {
         self.roster.is_full()
     }
 
-    /// Whether this node accepts `message` from a peer, given the peer's current incarnation and handshake state.
+    /// Whether this node accepts `message` from `peer`, which has sent it as the incarnation `origin`.
+    ///
+    /// Gossip is accepted only from the incarnation that sent the peer's last handshake. That handshake has also
+    /// decided whether this node accepts the peer's writes, and whether it sends writes to the peer.
     pub fn admits(&self, peer: NodeId, origin: Origin, message: &Message) -> bool {
         let live_link = match message {
+            // A shard without a roster uses no handshakes.
             _ if !self.state.config().roster => return true,
-            // Handshakes (`Greet`) and messages other than gossip need no open link.
+            // Handshakes (`Greet`) and messages other than gossip are accepted without an earlier handshake.
             Message::Greet(_)
             | Message::Strong(_)
             | Message::Ask { .. }
@@ -47,12 +52,12 @@ impl Shard {
             _ => self.gossip.peers().live(peer),
         };
         let Some(link) = live_link else { return false };
-        // While this node awaits a full copy, it takes no other data from the peer.
+        // While this node waits for a full copy, it accepts no other data from the peer.
         let takes_data = !self.gossip.awaits_full_copy(&self.state, peer);
         match message {
             Message::Push { .. } | Message::Report { .. } => link.accepts_writes && takes_data,
             Message::Delta { round, chunk, .. } => {
-                // A full copy is a delta against the empty vector.
+                // A full copy is a delta from the chosen source, computed against the empty version vector.
                 let is_full_copy = || {
                     self.gossip.source() == Some(peer)
                         && chunk.against == DigestHash::of(&VersionVector::default())
@@ -60,6 +65,7 @@ impl Shard {
                 };
                 link.accepts_writes && (takes_data || is_full_copy())
             }
+            // `Open` begins a round, which is useful if data may flow in either direction.
             Message::Open { .. } => link.sends_writes || link.accepts_writes && takes_data,
             _ => link.sends_writes || link.accepts_writes,
         }
@@ -70,8 +76,8 @@ impl Shard {
         self.roster.away_since(node)
     }
 
-    /// Writes a member's roster entry. For a retired member, `has_backlog` says whether the cluster keeps a backlog for
-    /// it.
+    /// Writes the roster entry of `node`, which may be this node or another member. For a retired member, `has_backlog`
+    /// says whether the cluster keeps a backlog for it.
     pub(crate) fn enroll(
         &mut self,
         now: Time,
@@ -130,11 +136,13 @@ impl Shard {
 
     /// Reacts to roster entries that have changed.
     pub(crate) fn settle_roster(&mut self, now: Time, output: &mut Output) {
-        // New origins are rate-limited. If one is refused now, this node must process its own entry again later,
-        // because no other node will.
+        // `Renew` means that this node's own entry has changed so that the node must take a new origin. That fails if
+        // it has taken one too recently. No other node can do it instead, so the entry is then marked as changed again,
+        // and a later call retries. It is marked after the loop, which would otherwise not end.
         let mut is_renewal_refused = false;
         while let Some(action) = self.roster.next_action(&self.state, &self.gossip, now) {
             match action {
+                // The roster has no room for this member.
                 RosterAction::Unlisted(node) => output.events.push(Event::Unlisted { node }),
                 RosterAction::RepeatHandshake(node) => {
                     self.gossip.close(&mut self.state, node, output);
@@ -149,18 +157,20 @@ impl Shard {
         if is_renewal_refused {
             self.roster.mark_changed(self.state.config().node);
         }
-        // After a clean shutdown, this node counts towards majorities again once it is linked with one.
+        // A node that was shut down cleanly is still marked as resting when it restarts, and does not count towards
+        // majorities of the members. It clears that mark once it is linked with a majority.
         if self.roster.end_rest(&self.state, &self.gossip) {
             self.enroll_self(now, output);
         }
     }
 
-    /// Announces a clean shutdown, so that majorities no longer count this node. Call it once a peer has all of this
-    /// node's data.
+    /// Marks this node as resting in its roster entry, so that majorities of the members no longer count it. Call it
+    /// during a clean shutdown, once a peer has all of this node's data.
     pub(crate) fn announce_shutdown(&mut self, now: Time, output: &mut Output) {
         self.state.set_now(now);
+        // Put the delayed pushes into `output`, so that the new entry is sent together with them.
         self.gossip.restore_held_pushes(output);
-        // Roster entries can say that a member rests from wire level 22.
+        // The mark exists from wire level 22.
         if self.wire_level() >= LEVEL_22
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
@@ -170,7 +180,7 @@ impl Shard {
         }
     }
 
-    /// Tells the members how many orphans this node has set aside.
+    /// Publishes the number of this node's orphans in its roster entry, if that number has changed.
     pub(crate) fn declare_orphans(&mut self, now: Time, count: usize, output: &mut Output) {
         let config = self.state.config();
         let is_enrolled = self.roster.active(config.node) == Some(config.origin);
@@ -188,12 +198,14 @@ impl Shard {
 
     /// Adopts a wire level that another member has raised, or raises the level once all members support a higher one.
     pub(super) fn settle_level(&mut self, now: Time, output: &mut Output) {
-        // A data shard of a partitioned cluster may move to any node, so its own members do not decide the level.
+        // `is_placed` marks a data shard of a partitioned cluster. It may move to any node, even to one with an older
+        // release, so its present members must not raise the level by themselves.
         if self.launched().is_some_and(|launch| launch.is_placed) {
             return;
         }
         let mut has_risen = self.state.raise_level(self.roster.level_in_use());
-        // Count all linked peers too: one that is leaving the roster still has to hand over its vote.
+        // Besides the members, every linked peer must support the new level. A peer that has left the roster may still
+        // have to hand over its vote, and must understand the messages for that.
         let linked = self.peers().map(|peer| self.roster.levels(peer).max);
         let max_levels = self.member_levels().map(|(_, max)| max).chain(linked);
         if let Some(next) = self.state.level().next(max_levels)
@@ -208,8 +220,8 @@ impl Shard {
         }
     }
 
-    /// Passes the start-up options to the shard, before its first input. Without this call it ignores `--consistency`,
-    /// replaces no member and is always ready.
+    /// Passes the start-up options to the shard, before its first input. A shard that never gets them ignores
+    /// `--consistency`, replaces no member and is always ready.
     pub(crate) fn launch(&mut self, now: Time, launch: Launch, output: &mut Output) {
         let is_new = self.roster.member(self.state.config().node).is_none();
         self.startup = Some(Startup::new(now, launch, is_new));
@@ -219,15 +231,19 @@ impl Shard {
         self.publish_state();
     }
 
-    /// Takes the next step of start-up, and retires the members that this node replaces.
+    /// Takes the next step of start-up. A starting node may replace absent members, for example the member that ran on
+    /// the same machine before its data directory was wiped. This retires them, once this node is linked with a
+    /// majority of the others.
     pub(crate) fn advance_startup(&mut self, now: Time, output: &mut Output) {
         let Some(startup) = self.startup.as_ref().filter(|_| self.is_starting()) else {
             return;
         };
-        // Work on a copy: the `--consistency` logic and the handshakes below must still see the old start-up stage.
+        // Advance a copy, and store it at the end. The calls below read `self.startup`, and must still see the old
+        // stage.
         let (mut next, view) = (startup.clone(), self.startup_view());
         let has_just_joined = next.advance(now, self.peers(), &view);
         if has_just_joined && !next.launch().is_placed {
+            // This node inherits the `--consistency` flag of the latest member that it replaces.
             let (latest, to_retire) = self.predecessors(&next);
             self.run_strong(now, StrongInput::Replaces(latest), output);
             next.set_members_to_retire(to_retire);
@@ -235,7 +251,8 @@ impl Shard {
         let awaited =
             self.startup.as_ref().and_then(|startup| startup.awaited_condition(now, &view));
         if awaited == Some(Unready::NotVoting) {
-            // Only a voter's handshake says that a change of the voter set is complete, so ask the voters for one.
+            // This node waits to become a voter. It learns that the change is complete only from a voter's handshake,
+            // so it asks the voters for one.
             let voters: Vec<_> = self.peers().filter(|peer| self.votes(*peer)).collect();
             voters.into_iter().for_each(|voter| self.request_handshake(now, voter, output));
         }

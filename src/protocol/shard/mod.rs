@@ -8,9 +8,11 @@
 //! `compat` the public API's requests on keys. `replication` handles deltas and full copies, `handshake` new links, and
 //! `members` the roster. `upkeep` runs collection, expiry and folding, and `effects` serves strong mode.
 //!
-//! After an input the shard *settles*: each component reacts to what the input has changed. After tasks and requests on
-//! keys, that waits until `finish`. Without `Config::roster`, a shard has no member list and no handshakes, and gossips
-//! with any peer.
+//! After an input the shard *settles*: each component reacts to what the input has changed, for example by scheduling a
+//! timer or waking a blocked client. After tasks and requests on keys, the shard settles only in `finish`, once for all
+//! of them.
+//!
+//! If `Config::roster` is off, a shard has no member list and no handshakes, and gossips with any peer.
 //!
 //! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and Flow Control for
 //! Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
@@ -91,15 +93,16 @@ pub struct Shard {
     sweep: Sweep,
     /// The blocked clients.
     waiters: Waiters,
-    /// `None` until `launch` is called.
+    /// The steps that take a starting node to full membership. `None` until `launch` is called.
     startup: Option<Startup>,
+    /// The public API's requests on keys whose replies come later.
     pending_requests: compat::PendingRequests,
     /// Whether tasks have run since the last [`Shard::settle`].
     is_unsettled: bool,
 }
 
 impl Shard {
-    /// Builds a shard from recovered state. `due_resync` is a resync that must run or be resumed.
+    /// Builds a shard from recovered state. `due_resync` is a resync that must begin or continue after this start.
     pub(super) fn recovered(
         mut state: Replicated,
         due_resync: Option<ResyncState>,
@@ -216,6 +219,8 @@ impl Shard {
     /// Never fails: invalid input from a peer or client is refused and counted.
     pub fn handle(&mut self, now: Time, input: Input<'_>, output: &mut Output) {
         self.state.set_now(now);
+        // Put the pushes that were delayed for batching back into the output, so that new writes can join them.
+        // `finish` then sends them or delays them again.
         self.gossip.restore_held_pushes(output);
         if self.halted().is_some() {
             // The log is unreadable, so the shard refuses all requests until the next start.
@@ -271,10 +276,12 @@ impl Shard {
                 self.roster.leave();
                 self.enroll_self(now, output)
             }
-            // `Stay` takes back a `Leave`, which needs a new origin.
+            // `Stay` cancels a `Leave`, if there was one. Peers know the current origin as having left, so the node
+            // needs a new one.
             Request::Stay if !self.roster.cancel_leave() => Reply::Nothing,
             Request::Stay if self.renew_origin(now, 0, output) => Reply::Begun,
-            // It is too soon for a new origin. The node takes one later, when a peer's handshake says that it had left.
+            // Changes of origin are rate-limited, and it is too soon for another. Only rewrite this node's roster entry
+            // for now. The node takes a new origin later, when a peer's handshake says that it had left.
             Request::Stay => self.enroll_self(now, output),
             // An operator asks for a resync.
             Request::Rebuild => {
@@ -282,7 +289,8 @@ impl Shard {
                 if self.state.integrity().is_resyncing() { Reply::Begun } else { Reply::Nothing }
             }
             Request::Ask { peer, dot } => {
-                // Asks whether a peer holds a dot. In strong mode, first send the decisions that batching holds back.
+                // Asks whether a peer has a dot. In strong mode the peer may lack it only because this voter delays the
+                // news of decided slots for batching, so send that first.
                 self.run_strong(now, StrongInput::SendDecisions, output);
                 let requester = queries::DotRequester { token, awaits_yes: false };
                 self.gossip.dot_queries.send_query(&mut self.state, requester, peer, dot, output);
@@ -302,7 +310,7 @@ impl Shard {
         self.state.record_arrivals(now);
         if self.state.config().roster {
             if self.state.take_amnesia() {
-                // A peer has shown writes of this node that it has lost.
+                // A peer has dots of this node's origin that this node lacks, so it has lost its own writes.
                 self.begin_resync(now, Distrust::Amnesia, None, output);
             }
 
@@ -341,7 +349,9 @@ impl Shard {
         }
         self.gossip.dot_queries.confirm_arrivals(&self.state, output);
         self.gossip.hold_back_pushes(now, output);
-        // Publish before any message leaves: once a member has confirmed a fence, no reader may answer locally.
+        // This output may confirm that the replica is fenced for a switch to strong mode. From then on, readers without
+        // the shard's lock must not answer from local data. They go by the published state, so publish it before the
+        // caller sends anything.
         self.publish_state();
         output.wake = self.next_wake();
     }
@@ -379,7 +389,7 @@ impl Shard {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Reports that a link went up or down. The `node` at its other end holds no replica of this shard, and only routes
+    /// Reports that the link to `node` went up or down. That node has no replica of this shard, and only routes
     /// requests to it.
     pub(crate) fn on_router_link(
         &mut self,
@@ -435,13 +445,16 @@ impl Shard {
             }
             return;
         }
+        // A replica that is fenced for a mode switch takes writes only from the members that are fenced with it.
         if envelope.message.brings_writes() && !self.fence_admits(peer) {
             self.state.counters_mut().messages_gated += 1;
             return;
         }
+        // Gossip is accepted only from the peer's current origin, and only once a handshake has allowed it.
         if !self.admits(peer, origin, &envelope.message) {
             self.state.counters_mut().messages_gated += 1;
-            // Ask for a handshake that may open the link, unless the message is from another incarnation of the peer.
+            // Ask for the missing handshake, unless the link already carries writes both ways (`is_open_to`), or the
+            // message is from another origin than the peer's last handshake.
             if !self.roster.is_other_incarnation(peer, origin) && !self.is_open_to(peer) {
                 self.request_handshake(now, peer, output);
             }
@@ -460,6 +473,8 @@ impl Shard {
             Message::Strong(message) => {
                 self.run_strong(now, StrongInput::Message(from, *message), output)
             }
+            // A report of durable dots counts for tombstone collection only if the roster lists its sender as active
+            // under this origin.
             Message::Report { .. } if self.roster.active(peer) != Some(origin) => {}
             Message::Report { vector, wants } => {
                 let report = Report { origin, vector, wants };
@@ -477,7 +492,8 @@ impl Shard {
                 self.writer().receive_push(now, peer, writes, relay, has_log, output);
             }
             Message::Open { round, hash, fingerprint, digest, wish: mut interest } => {
-                // `take` means that the peer wants the cells that it lacks.
+                // This is a round's first message. `take` means that the peer wants the cells that it lacks. Clear it
+                // if the peer is a voter to which the log will bring them anyway.
                 interest.take = interest.take
                     && digest.as_ref().is_none_or(|it| self.needs_delta(now, peer, it, output));
                 let peer_round = PeerRound { peer, round };
@@ -554,6 +570,7 @@ impl Shard {
     pub(crate) fn on_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.on_durable(token);
         self.run_strong(now, StrongInput::Durable(token), output);
+        // After a join, handshakes wait until its orphans are durable. Send them if this sync has done that.
         if self.resync.on_durable(token) {
             self.handshake_all(now, output);
         }
@@ -600,8 +617,8 @@ impl Shard {
         self.state.is_full()
     }
 
-    /// Records a clean shutdown. No Lamport counter beyond the recorded one was used, so the next incarnation continues
-    /// from it.
+    /// Records a clean shutdown, with the last Lamport counter that was used. The next incarnation continues from that
+    /// counter, instead of from the higher one that this incarnation had reserved.
     pub fn end(&self, output: &mut Output) {
         self.state.record_clean_shutdown(output)
     }
@@ -635,7 +652,7 @@ impl Shard {
         self.state.clock()
     }
 
-    /// Returns when the pushes that are held back for batching are due. [`Shard::finish`] then sends them.
+    /// Returns when the pushes that are delayed for batching are due. [`Shard::finish`] then sends them.
     pub fn speaks_at(&self) -> Option<Time> {
         self.gossip.pushes_due_at()
     }
@@ -645,7 +662,7 @@ impl Shard {
         self.gossip.progress()
     }
 
-    /// Returns how many of the writes held here a live peer lacked according to its last digest, and when that digest
+    /// Returns how many of this replica's writes a live peer lacked according to its last digest, and when that digest
     /// arrived. Returns `None` before the first digest.
     pub fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
         self.gossip.lag(peer)

@@ -1,4 +1,7 @@
-//! Queries on a shard about the mode, the log and the voters. "The flag" is a node's `--consistency` option.
+//! Queries on a shard about the mode, the log and the voters. Most of them only forward to `strong`.
+//!
+//! "The flag" is a node's `--consistency` option. Restarting nodes with a changed flag requests a mode switch. A
+//! "recovery" is a quorum-loss recovery (`quorumor recover`).
 
 use super::Shard;
 use crate::protocol::command::operation::Mode;
@@ -37,28 +40,30 @@ impl Shard {
         self.strong.status(self.view())
     }
 
-    /// This voter's strong epoch, applied slot count and fingerprint of unexpired client data. All voters have the same
-    /// fingerprint at the same slot.
+    /// Returns this voter's position in the log: its strong epoch, the number of slots that it has applied, and the
+    /// fingerprint of its unexpired client data. All voters have the same fingerprint at the same slot.
     pub fn log_point(&self) -> Option<(Epoch, u64, Fingerprint)> {
         self.strong.log().applied_state(&self.state, self.strong.hard_state())
     }
 
-    /// Writes the hard state to a snapshot, without orphans. Returns the current consensus records, to be added later.
+    /// Writes the hard state to a snapshot. Orphans are exported separately. Returns the consensus library's current
+    /// records, which the caller adds to the snapshot later with `LogRecords::export`.
     pub fn export_strong(&self, append: &mut Append) -> LogRecords {
         self.strong.log().export(self.strong.hard_state(), append)
     }
 
-    /// Whether the links suffice to serve requests. A non-voter needs only one voter.
+    /// Whether this member has the links that it needs to serve requests. In strong mode a voter needs a majority of
+    /// the voters, and a member that forwards its requests needs only one voter.
     pub fn reaches_voters(&self) -> bool {
         self.strong.reaches_voters(self.view())
     }
 
-    /// Whether this member holds client requests until strong mode begins.
+    /// Whether this member makes client requests wait until strong mode begins.
     pub fn awaits_strong(&self) -> bool {
         self.strong.switch().awaits_strong(self.view())
     }
 
-    /// The departed members that still count as voters, because too few voters are up to remove them.
+    /// Returns the former members that are still in the voter set, because there is no quorum to remove them.
     pub fn votes_of_gone(&self) -> Vec<NodeId> {
         voters::unremovable_voters(self.view())
     }
@@ -68,12 +73,13 @@ impl Shard {
         voters::has_two_voters(self.view())
     }
 
-    /// Whether the log still counts on this member's vote.
+    /// Whether the log still needs this member's vote.
     pub fn has_vote(&self) -> bool {
         voters::has_vote(self.view())
     }
 
-    /// Returns the other voters that are down, if stopping this voter would lose the quorum.
+    /// Returns the other voters that are down, if stopping this voter too would lose the quorum. Otherwise the list is
+    /// empty.
     pub fn voters_missed(&self) -> Vec<NodeId> {
         voters::absent_voters_needed(self.view())
     }
@@ -87,6 +93,7 @@ impl Shard {
         &self.hard_state().ledger
     }
 
+    /// Whether `node` is a voter.
     pub(crate) fn votes(&self, node: NodeId) -> bool {
         self.view().votes(node)
     }
@@ -111,8 +118,9 @@ impl Shard {
         self.view().last_strong_epoch()
     }
 
-    /// Returns the mode to show to users. While a changed flag holds requests for a switch that has not happened, that
-    /// is still the mode that the log has decided.
+    /// Returns the mode to show to users. `mode` already says "strong" while this node waits for a switch that its flag
+    /// requests. If the flag was changed and that switch is pending, users see the mode that the log has decided
+    /// instead.
     pub(crate) fn reported_mode(&self) -> Mode {
         if mode::is_flag_pending(self.view()) { self.ledger().mode() } else { self.mode() }
     }
@@ -127,7 +135,7 @@ impl Shard {
         self.hard_state().is_strong_mode()
     }
 
-    /// Why this shard has stopped and what to do, if it has.
+    /// If this replica has halted, returns the reason and what the operator should do.
     pub(crate) fn halted(&self) -> Option<&str> {
         self.strong.log().halted()
     }
@@ -144,22 +152,23 @@ impl Shard {
         hard_state.fenced <= self.state.epoch() || hard_state.fenced_with.contains(&peer)
     }
 
-    /// The mode that a changed flag requests, and what that switch waits for.
+    /// If changed flags request a switch that cannot start yet, returns the requested mode and the obstacle.
     pub(crate) fn flag_blocker(&self) -> Option<(Mode, mode::SwitchBlocker)> {
         self.strong.switch().flag_blocker(self.view())
     }
 
-    /// Returns the voter sets. A decision needs a majority of each.
+    /// Returns the nodes of each voter set in use. There are several while the voters change, and a decision then needs
+    /// a majority of each.
     pub(crate) fn voter_sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
         self.strong.log().voter_sets(self.hard_state())
     }
 
-    /// Whether this node or a peer is known to have lost the consensus state of a present voter.
+    /// Whether this node or a peer is still in the voter set, but is known to have lost its consensus records.
     pub(crate) fn knows_lost_votes(&self) -> bool {
         self.strong.generations().knows_lost_votes(self.view())
     }
 
-    /// Whether this member was the only voter, and can no longer vote.
+    /// Whether this member is the only voter, but has lost its voter id or no longer follows the log.
     pub(crate) fn has_lost_only_vote(&self) -> bool {
         self.view().has_lost_only_vote()
     }
@@ -169,13 +178,14 @@ impl Shard {
         self.strong.switch().flag_waits_for(self.view())
     }
 
-    /// Whether this node holds requests because its flag asks for strong mode, and restarting the reachable members
-    /// with that flag would not start the switch.
+    /// Whether this node makes requests wait because its flag asks for strong mode, and absent members keep that switch
+    /// from starting. It is false if restarting more of the reachable members with the flag would let the switch go
+    /// ahead without the absent ones.
     pub(crate) fn is_flag_blocked(&self) -> bool {
         self.strong.switch().is_flag_blocked(self.view())
     }
 
-    /// Warns of a flag that disagrees with the cluster and will not switch it.
+    /// Returns a warning if the flag disagrees with the cluster's mode and will not cause a switch.
     pub(crate) fn flag_warning(&self) -> Option<String> {
         self.strong.switch().flag_warning(self.view())
     }
@@ -189,12 +199,13 @@ impl Shard {
         voters::is_short_of_voters(self.view())
     }
 
-    /// Whether stopping now would interrupt a change of the voters.
+    /// Whether this voter is needed to complete a change of the voter set, which stopping it now would interrupt.
     pub(crate) fn is_changing_voters(&self, now: Time) -> bool {
         self.strong.voters().is_changing_voters(self.view(), now)
     }
 
-    /// Whether this member has yet to become a voter, or the voter set is changing.
+    /// Whether this member has yet to become a working voter, or the voter set is changing. The node does not report
+    /// that it is ready then.
     pub(crate) fn owes_vote(&self) -> bool {
         self.strong.voters().owes_vote(self.view())
     }

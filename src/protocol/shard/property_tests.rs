@@ -1,9 +1,10 @@
 //! Property tests of replication. A few shards run on a network that drops, duplicates and reorders messages, with
 //! restarts. A checker knows every write ever made.
 //!
-//! A dot is *marked* if it is in a node's version vector. Two invariants hold at every node after every step:
-//! 1. for every marked dot, the node has that cell or a greater version in its place;
-//! 2. the dot of every stored cell is marked.
+//! A node has *marked* a dot if the dot is in its version vector, which claims that the node has seen that write. Two
+//! invariants hold at every node after every step:
+//! 1. For every marked dot, the node stores that cell, or a newer cell that has replaced it.
+//! 2. The dot of every stored cell is marked.
 //!
 //! When the faults stop, all nodes converge on the result of merging the marked writes in any order. To show that the
 //! rules of `gossip::delta` are needed, the tests break one at a time and expect a check to fail.
@@ -50,9 +51,9 @@ enum Step {
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum BrokenRule {
     None,
-    /// The sender's vector is merged with the first chunk.
+    /// The receiver merges the sender's version vector at the first chunk, instead of after the last.
     MergesEarly,
-    /// A write that replaced a cell during the exchange is not sent.
+    /// A cell is overwritten at the sender during the exchange, and the sender leaves out its replacement.
     SkipsReplaced,
     /// Receiving one cell of a write marks the dots of all its cells, as if a write had only one dot.
     MarksWholeWrites,
@@ -96,7 +97,7 @@ impl World {
             config.strategy = strategy;
             config.roster = false;
             config.eager = eager;
-            // Chunks of one write or two, so that much can happen between them.
+            // A chunk takes only one or two writes, so that a delta has many chunks and much can happen between them.
             config.delta_bytes_max = 60;
             world.shards.push(Shard::new(config));
         }
@@ -121,6 +122,8 @@ impl World {
             if let Message::Delta { chunk, .. } = &mut send.envelope.message
                 && self.broken_rule == BrokenRule::MixesExchanges
             {
+                // Erase the two fields by which a receiver tells exchanges apart: the id, and the hash of the digest
+                // that the delta answers.
                 chunk.exchange = ExchangeId(0);
                 chunk.against = DigestHash::default();
             }
@@ -140,6 +143,7 @@ impl World {
         }
     }
 
+    /// Makes one write of these cells at a node, and adds them to `written`.
     fn write(&mut self, node: usize, cells: &[(u8, u8, bool)], output: &mut Output) {
         let shard = &mut self.shards[node];
         let names: BTreeMap<(u8, u8), bool> =

@@ -6,17 +6,20 @@
 //! Invariants:
 //! - Every acknowledged, durable write is restored. For every dot in its vector, the shard again holds that cell or a
 //!   greater version.
-//! - No dot or stamp is used twice. Every start begins a new incarnation with a new origin, because peers may hold
-//!   writes of this node that it has lost: after a crash, or because the directory is a copy or was restored from a
-//!   backup. Those writes return from peers like any others. Keeping the origin when nothing can have been lost would
-//!   save a vector entry of about 12 bytes per start, but would lose the writes of a copied directory.
-//! - A new incarnation's stamps are above all of the previous one's, even those lost in a crash, because counters are
-//!   reserved ahead. So a client's write after a crash wins over its write before the crash.
+//! - No dot is used twice. For that, every start begins a new incarnation with a new origin. Peers may have writes of
+//!   this node that it has lost: after a crash, or because the directory is a copy or was restored from a backup. Under
+//!   its old origin, the node would give their dots to new writes. With a new origin, the lost writes return from the
+//!   peers like any others. Keeping the origin after a clean shutdown would save a vector entry of about 12 bytes per
+//!   start, but a copied directory looks just the same, and would lose writes.
+//! - No stamp is used twice, and a new incarnation's stamps are above all of the previous one's, even those lost in a
+//!   crash. A node journals an upper bound on its Lamport counter (`Record::Ceiling`) before it uses the values up to
+//!   it, and continues from that bound after a crash. So a client's write after a crash wins over its write before the
+//!   crash.
 //!
-//! The upper half of an incarnation number is a counter, and the lower half is random. That also holds for an
-//! incarnation that begins at run time. Two copies of a directory therefore begin different incarnations, whatever they
-//! learn about each other. Adding one to the highest number that peers know is not enough: a copy could pick an
-//! incarnation that the original has used, and its writes would be mistaken for known ones.
+//! The upper half of an incarnation number is a counter, and the lower half is random, also for an incarnation that
+//! begins at run time. A counter alone would not do. Suppose that a directory is copied, and both copies add one to the
+//! highest number that they or their peers know. They could pick the same number, and so the same origin. Peers would
+//! then mistake the writes of one copy for known writes of the other.
 
 use bytes::Bytes;
 
@@ -52,7 +55,8 @@ pub struct Recovery {
     lamport: Lamport,
     /// The latest epoch of a cell.
     epoch: Epoch,
-    /// The highest Lamport counter that was reserved. No stamp of the last incarnation exceeds it.
+    /// The highest Lamport counter that was reserved by a `Ceiling` record. No stamp of the last incarnation exceeds
+    /// it.
     ceiling: Lamport,
     /// The `Begin` record with the highest incarnation number.
     begin_record: Option<Begin>,
@@ -62,13 +66,12 @@ pub struct Recovery {
     horizon: VersionVector,
     /// The greatest stamp of a tombstone.
     last_delete: Option<Stamp>,
-    /// The state from before an `Emptied` record, which a resync or a join writes before it journals the whole state
-    /// again. It is needed if that was interrupted, so it is kept until the matching `Resynced` record is read.
+    /// The state from before an `Emptied` record, until the matching `Resynced` record is read.
     stashed: Option<Box<StashedState>>,
     hash_seed: u64,
     /// Whether part of the records was lost.
     is_damaged: bool,
-    /// Whether records of the replicated log are missing.
+    /// Whether records of the replicated log, which include this node's votes, are missing.
     has_log_holes: bool,
     hard_state: HardState,
     /// The number of the last record of the replicated log.
@@ -81,7 +84,11 @@ pub struct Recovery {
     unit: Option<Vec<Record>>,
 }
 
-/// What a replica held before an `Emptied` record. Releases before 0.4.0 emptied the store when a resync began.
+/// What a replica stored before an `Emptied` record.
+///
+/// A resync or a join journals `Emptied`, then the replica's whole new state, and then `Resynced`. If the node stopped
+/// before `Resynced`, the new state is incomplete, and recovery falls back on this one. Releases before 0.4.0 wrote
+/// `Emptied` as soon as a resync began, and emptied their store then.
 struct StashedState {
     store: Store,
     vector: VersionVector,
@@ -101,7 +108,8 @@ pub(crate) struct Piece(Vec<Record>);
 impl Decoder {
     pub(crate) fn decode(&mut self, records: &[u8]) -> Result<Piece, RecordError> {
         let checked = record::read(records, &mut self.last).map(|record| match record? {
-            // Peers can raise the number up to `INCARNATION_MAX`, and later starts add to that, so allow twice as much.
+            // A peer can make this node raise its incarnation number up to `INCARNATION_MAX`, and each later start
+            // raises it further. So allow twice as much.
             Record::Begin(begin_record) if begin_record.incarnation > 2 * INCARNATION_MAX => {
                 Err(RecordError::Impossible)
             }
@@ -191,7 +199,8 @@ impl Recovery {
                 unit.take().into_iter().flatten().for_each(|record| self.apply_record(record, None))
             }
             (record, Some(unit)) => unit.push(record),
-            // This includes the tail of a unit whose start is covered by the preceding snapshot.
+            // No unit is open. That is also the case if the journal begins in the middle of a unit: the snapshot before
+            // it already contains the unit's first part, so the rest is applied as it comes.
             (record, None) => self.apply_record(record, next),
         }
     }
@@ -204,7 +213,7 @@ impl Recovery {
             Record::UnitBegins | Record::UnitContinues | Record::UnitEnds => {}
             Record::Begin(begin_record) => {
                 self.incarnations.push(begin_record.incarnation);
-                // A snapshot names the incarnation in which it was made.
+                // Keep the highest incarnation, which need not come last: a snapshot has `Begin` records too.
                 if self
                     .begin_record
                     .is_none_or(|before| before.incarnation <= begin_record.incarnation)
@@ -248,8 +257,8 @@ impl Recovery {
             Record::Emptied => self.stash_state(),
             Record::Damaged => self.is_damaged = true,
             Record::Resynced => (self.stashed, self.is_damaged) = (None, false),
-            // A `Group` has records of the consensus library. Skip one that appears in both the snapshot and the
-            // journal after it.
+            // A `Group` record has records of the consensus library, and the number of the last one. Skip it if it was
+            // replayed already, because it is in both the snapshot and the journal after it.
             Record::Group(number, ..) if number <= self.last_log_record => {}
             Record::Group(number, replace, records) => {
                 self.has_log_holes |= !replace && number != self.last_log_record + 1;
@@ -271,12 +280,15 @@ impl Recovery {
         self.store.clear_displaced();
     }
 
-    /// Prepares the replay of a cell that won its merge. Collection writes no record, so the replayed store may still
-    /// have a tombstone that was gone when the cell arrived, and that would beat it now. This removes such tombstones,
-    /// if the horizon or the fold covers them.
+    /// Before a cell that won its merge is replayed, removes the collected tombstones that would beat it.
+    ///
+    /// Suppose that a tombstone was journaled and later collected, and that a cell with a lower stamp then arrived and
+    /// was stored. The journal has no record that removes the tombstone, so in the replay the cell would lose to it. A
+    /// tombstone counts as collected if its dot is in the horizon, or in the record of the last fold.
     fn collect_tombstones_over(&mut self, RecordedCell { stamp, seq, cell, .. }: &RecordedCell) {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
-        // No tombstone can beat the cell unless one has a greater stamp.
+        // `role::floor` is the cell's own stamp, or for a count the stamp at which it started. Search only if some
+        // tombstone has a greater stamp.
         if self.last_delete > Some(floor) {
             for dot in self.store.covering_tombstones(*stamp, *seq, cell) {
                 let is_folded =
@@ -295,7 +307,8 @@ impl Recovery {
         }
     }
 
-    /// Handles `Emptied`: starts over with an empty state, and keeps the current state until `Resynced`.
+    /// Handles `Emptied`: moves the current state to `stashed`, and continues with an empty one. An earlier `Emptied`
+    /// that had no `Resynced` is undone first.
     fn stash_state(&mut self) {
         self.restore_stashed_state();
         let store = std::mem::replace(&mut self.store, Store::new(self.hash_seed));
@@ -316,8 +329,9 @@ impl Recovery {
                 store.clear_displaced();
             }
         }
-        // The replayed vector is not merged if it has a fold marker, as when a resync of 0.3.0 had received the whole
-        // copy. The next join brings the marker again.
+        // Also take the replayed vector, unless it has a fold's marker. A marker says that the replica has applied that
+        // fold, which the stashed store may not have. This case arises when a resync of release 0.3.0 had received the
+        // whole copy. The next join brings the marker again.
         if self.vector.marker().is_none() {
             vector.merge(&self.vector);
         }
@@ -325,7 +339,8 @@ impl Recovery {
         Some(had_data)
     }
 
-    /// Adds a cell's dot to the vector, with the `covers` dots just before it, which the cell has overwritten.
+    /// Adds a cell's dot to the vector, and the dots just before it that were earlier versions of the same cell.
+    /// `cell.covers` is their number.
     fn mark_dots(&mut self, cell: &RecordedCell) {
         let first = cell.seq - u64::from(cell.covers);
         self.vector.insert_all(cell.stamp.origin, first, cell.seq);
@@ -346,8 +361,9 @@ impl Recovery {
         self.epoch = self.epoch.max(stamp.epoch);
     }
 
-    /// Tells the store which of its cells this node wrote, unless records were lost. The roster names origins from
-    /// before the last snapshot.
+    /// Tells the store which dots this node wrote under its earlier origins. The store uses them to detect conflicts,
+    /// and assumes that the node still has everything that it had seen at those writes. So nothing is recorded if
+    /// records were lost. The node's roster entry supplies origins from before the last snapshot.
     fn record_own_writes(&mut self, config: &Config) {
         let roster = Roster::load(config, &self.store);
         let enrolled = roster.member(config.node).into_iter().flat_map(|member| {
@@ -393,12 +409,14 @@ impl Recovery {
         let Self { store, vector, lamport, horizon, is_damaged, mut hard_state, .. } = self;
         let recovered = Recovered { vector, horizon, lamport, is_damaged, reservation };
         let mut state = Replicated::recovered(config, store, recovered);
-        // Release 0.3.0 dropped the `left_out` flag when a resync began. So derive it again: it applies if the store
-        // has a late write that cannot merge.
+        // A replica that missed a switch to strong mode must resync if it has a late write that cannot merge.
+        // `left_out` records that, but release 0.3.0 cleared the flag as soon as the resync began. So if a resync was
+        // interrupted, derive the flag from the store again.
         if had_data_before_resync == Some(true) && has_unmergeable_cells(&state, &hard_state.ledger)
         {
             hard_state.require_resync();
         }
+        // The replica had no data when its resync began, and now has only a part of the peer's copy.
         let is_partial = had_data_before_resync == Some(false) && state.store().has_data();
         let due_resync = (was_resyncing || hard_state.left_out)
             .then(|| ResyncState::at_start(was_resyncing, is_partial));
@@ -419,9 +437,11 @@ impl Recovery {
         (shard, output.append)
     }
 
-    /// Completes an interrupted collection. The horizon is recorded before collection starts, so it may cover
-    /// tombstones that are still stored. This collects them, and adds the versions that they superseded to the vector,
-    /// as collection would have done.
+    /// Completes an interrupted collection. A node journals its new horizon before it collects, so the store may still
+    /// have tombstones whose dots are in the horizon. This removes them.
+    ///
+    /// As in a normal collection, the vector gains the dots of the versions that those tombstones superseded
+    /// (`hold_superseded`). Otherwise a peer could bring such a version back, and undo the delete.
     fn finish_collection(&mut self, own: Origin, append: &mut Append) {
         let mut superseded = VersionVector::default();
         let fold = self.store.fold_record(self.vector.marker());
@@ -436,14 +456,15 @@ impl Recovery {
         }
     }
 
-    /// Gives up the vote if log records are missing, and sets the epoch if the voters were never bootstrapped.
+    /// Gives up this node's voter id if log records are missing. Also chooses the epoch, if the cluster has never had
+    /// voters.
     fn repair_hard_state(&mut self, append: &mut Append) {
         let hard_state = &mut self.hard_state;
         if self.has_log_holes && hard_state.votes() {
             // The voter does not know how it has voted, so it could contradict itself.
             hard_state.forget_voter();
-            // Nor does it know whether it has seen all slots before its last one, so it takes any peer's ledger as
-            // newer.
+            // It may also have missed the effects of slots that it counts as applied. Reset that count, so that any
+            // peer's ledger counts as newer than its own.
             hard_state.forget_slots();
             self.last_log_record += 1;
             self.log_records = Vec::new();
@@ -452,8 +473,9 @@ impl Recovery {
             append.hard_state(hard_state);
         }
         if !hard_state.has_initial_config() {
-            // Data restored from another cluster may have stamps of later epochs. So begin at the first eventual epoch,
-            // an even one, that is not below them.
+            // A cluster without voters has never switched modes, but data restored from another cluster may have stamps
+            // of later epochs. New writes must win over those, so begin at the first eventual (even) epoch that is not
+            // below them.
             hard_state.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
         }
     }

@@ -1,7 +1,10 @@
 //! Receives deltas and full copies, and handles a fingerprint mismatch with a peer.
 //!
-//! A delta arrives in *chunks*. The last chunk has the sender's vector as it was *captured* when the delta began. The
-//! *source* is the peer whose full copy this replica fetches for a join.
+//! A delta arrives in *chunks*. The last chunk carries the sender's version vector as it was when the delta began
+//! (`Captured`). A full copy, which a replica fetches for a join, arrives the same way. The peer that it comes from is
+//! the *source*.
+//!
+//! In strong mode, a voter that follows the log takes the log's writes only by applying the log, never from a delta.
 
 use super::Shard;
 use crate::protocol::gossip::overlay::Carrier;
@@ -25,8 +28,10 @@ use crate::protocol::wire::message::{Interest, RoundId};
 use crate::protocol::wire::notice::Notice;
 
 impl Shard {
-    /// Whether to answer a peer's digest with a delta. A voter that lacks only writes that the log will bring it gets
-    /// no delta: a log entry of a few bytes may have changed a large value.
+    /// Whether to answer a peer's digest with a delta. The answer is no if the peer is a voter that lacks only writes
+    /// that the log will bring it. It would discard the delta, which can also be far larger than the log's entries: a
+    /// command of a few bytes may have changed a large value. The strong component is told instead that the peer is
+    /// behind.
     pub(super) fn needs_delta(
         &mut self,
         now: Time,
@@ -48,8 +53,10 @@ impl Shard {
         !is_supplied_by_log
     }
 
-    /// Merges one chunk of a delta. After the last chunk, the sender's whole version vector counts as held, which
-    /// covers the writes that the sender had overwritten. `digest` is the sender's own, if it wants a delta in return.
+    /// Merges one chunk of a delta. `digest` is the sender's own, if it wants a delta in return.
+    ///
+    /// After the last chunk, this replica merges the sender's version vector into its own. That adds the dots of the
+    /// writes that were overwritten at the sender, for which no cell arrives.
     pub(crate) fn receive_delta(
         &mut self,
         now: Time,
@@ -63,15 +70,18 @@ impl Shard {
         if self.gossip.source() == Some(peer) {
             return self.receive_copy(now, peer, round, chunk, writes, output);
         }
-        // Refuse the writes that this replica takes only from the log.
+        // Take out the writes that this replica accepts only from the log. `refused` gets their dots.
         let mut refused = Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
         let load = load_of(&writes);
         // If this round is a repair, compare the writes with the local cells.
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
         let has_log = self.is_strong_mode();
-        // Collect the tombstones that the sender has collected already, if they would beat its cells.
+        // The sender may have collected a tombstone that this replica still stores, and now send a cell that the
+        // tombstone would supersede. That cell has survived at the sender, so it must survive here too.
+        // `forget_deletes` collects such tombstones first, which can raise this replica's horizon.
         let has_horizon_risen = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
-        // An experiment's topology may forward the writes of a single-chunk delta, like those of a push.
+        // In experiments with a gossip topology, a node passes new writes on to its neighbours. In eventual mode it may
+        // do so for a delta of one chunk too, as for a push.
         let may_forward = chunk.is_only() && !has_log;
         let Some(merged) = self.writer().receive(peer, Carrier::Round, writes, may_forward, output)
         else {
@@ -80,6 +90,7 @@ impl Shard {
         let new_writes = merged.iter().filter(|merge| **merge != Merge::Known).count();
         let peer_round = PeerRound { peer, round };
         if let Some(digest) = digest {
+            // The sender pulls too. `take` says whether to send it a delta, and this node asks for no further digest.
             let interest =
                 Interest { take: self.needs_delta(now, peer, &digest, output), give: false };
             self.gossip.receive_digest(&mut self.state, now, peer_round, digest, interest, output);
@@ -93,11 +104,12 @@ impl Shard {
             if !unapplied.is_empty() {
                 self.run_strong(now, StrongInput::PeerAhead, output);
             } else if !self.state.has_all(&refused) {
-                // The log has not brought the refused writes either. The handshake shows the peer that they have yet to
-                // go through the log.
+                // The sender is not ahead in the log, and yet this replica still lacks writes that it has refused.
+                // Exchange handshakes, from which the sender learns that those writes have yet to go through the log.
                 self.request_handshake(now, peer, output);
             }
-            // The sender's vector counts as held only once this replica has the refused and the unapplied writes.
+            // Merging the sender's vector now would claim dots whose cells this replica does not have: those that it
+            // has refused, and those of log entries that it has not applied. So the merge waits until it has them all.
             refused.merge(&unapplied);
             if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
                 self.gossip.merge_vector_after(
@@ -111,8 +123,9 @@ impl Shard {
             }
         }
         if has_horizon_risen {
-            // The horizon has risen without the members' reports, so another peer may lack it. A new handshake with
-            // each checks that.
+            // Normally the horizon rises only after all members have reported that they have the tombstones. It has
+            // just risen without such reports, so another peer may have missed a tombstone that no longer exists here.
+            // Stop gossiping with each other peer until a new handshake has checked that.
             let others: Vec<_> = self.gossip.peers().ids().filter(|it| *it != peer).collect();
             for other in others {
                 self.gossip.close(&mut self.state, other, output);
@@ -121,7 +134,7 @@ impl Shard {
         }
     }
 
-    /// Takes a chunk of the source's full copy, and joins the copy once it is complete.
+    /// Receives one chunk of the source's full copy. After the last chunk, joins the copy with this replica's data.
     fn receive_copy(
         &mut self,
         now: Time,
@@ -141,7 +154,9 @@ impl Shard {
         else {
             return;
         };
-        // A replica without data merges the writes at once, and must first stop serving its partial store.
+        // Usually the writes are set aside until the copy is complete. A replica that began without data merges them as
+        // they arrive instead, and `add` returns those. Clients must not read that partial store, so the replica
+        // publishes its state, which says that it is catching up, before it merges.
         let streamed = copy.add(&self.state, writes);
         self.publish_state();
         let may_forward = false;
@@ -152,7 +167,8 @@ impl Shard {
         let copy = self.resync.take_copy();
         if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
             self.gossip.end_delta(&mut self.state, now, delta, output);
-            // Ignore a copy without a horizon. It was sent before the peer learned that this node needs a full copy.
+            // A join needs the sender's horizon. If that is missing, the sender began this delta before it learned that
+            // this node wants a full copy, so ignore it.
             if let Some((copy, horizon)) = copy.zip(captured.horizon.as_ref()) {
                 self.join(
                     now,
@@ -180,8 +196,8 @@ impl Shard {
         }
     }
 
-    /// Handles a peer that holds the same dots but different cells, which indicates corruption. In eventual mode the
-    /// two compare and repair their cells.
+    /// Handles a peer that has the same dots as this replica but different cells, which indicates corruption. In
+    /// eventual mode the two compare and repair their cells.
     pub(crate) fn on_fingerprint_mismatch(
         &mut self,
         now: Time,
@@ -200,7 +216,8 @@ impl Shard {
         if self.state.has_injected_bug(InjectedBug::LeavesDamage) {
             return;
         }
-        // A fenced member must not repair cells, because the state that it has reported must stay true.
+        // A member that is fenced for a mode switch has reported its state, and that report must stay true. So it must
+        // not change cells by a repair.
         if is_newly_reported && !self.view().is_fenced() {
             self.gossip.begin_comparison(&mut self.state, peer, output);
         }
@@ -209,6 +226,8 @@ impl Shard {
     /// Handles a fingerprint mismatch in strong mode: resyncs if enough voters differ from this node to show that it is
     /// the damaged one.
     pub(crate) fn on_mismatch_with_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+        // Only a voter's data counts as evidence. `confirms_damage` first rules out that this node's cached fingerprint
+        // was merely wrong.
         if !self.votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
             return;
         }

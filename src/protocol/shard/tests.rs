@@ -38,8 +38,10 @@ impl Shard {
     }
 }
 
-/// Shards in memory, which have the ids and origins 1, 2, … at the indexes 0, 1, …. Messages wait until they are
-/// delivered or dropped.
+/// Shards in memory, one for each node. Messages wait until they are delivered or dropped.
+///
+/// Methods take a node's index, which counts from 0. Its id and its origin count from 1, and comments use the id: node
+/// 1 is `shards[0]`.
 struct Cluster {
     now: Time,
     shards: Vec<Shard>,
@@ -48,7 +50,8 @@ struct Cluster {
     events: Vec<Event>,
     /// The kind of each message that was sent. "open" is the first message of a round.
     sent_kinds: Vec<&'static str>,
-    /// For each stream that was opened for an exchange, whether it has been closed.
+    /// A delta travels on a stream of its own. For each such stream, by (sender, receiver, round), whether its last
+    /// message has been sent.
     streams: BTreeMap<(NodeId, NodeId, RoundId), bool>,
     /// The node whose outgoing messages are dropped.
     silent: Option<NodeId>,
@@ -84,6 +87,7 @@ impl Cluster {
         cluster
     }
 
+    /// Gives one input to a shard, and queues the messages that it sends. Returns its first reply, if any.
     fn handle(&mut self, index: usize, input: Input<'_>) -> Option<Reply> {
         let mut output = Output::default();
         self.shards[index].handle(self.now, input, &mut output);
@@ -118,6 +122,7 @@ impl Cluster {
         }
     }
 
+    /// Advances the time. Fires each timer that becomes due, and delivers all messages after it.
     fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
@@ -181,7 +186,7 @@ fn a_missing_write_costs_a_round_trip_and_a_half() {
         cluster.set(writer, "k", "v");
         cluster.advance(Duration::from_secs(2));
         assert!(cluster.is_converged());
-        // The round's opening is the first half of a round trip, so a digest and a delta may follow.
+        // The `Open` message is the first half of a round trip. That leaves two more messages: a digest and a delta.
         let after_opening: Vec<_> =
             cluster.sent_kinds.iter().filter(|kind| **kind != "open").collect();
         assert!(after_opening.len() <= 2, "after the opening: {after_opening:?}");
@@ -237,8 +242,8 @@ fn successive_overwrites_that_spread_only_by_rounds_are_no_conflict() {
     assert_eq!(cluster.shards.iter().map(|shard| shard.state.counters().conflicts).sum::<u64>(), 0);
 }
 
-/// A peer pushes a write with the greatest possible Lamport counter. The receiver keeps its own counter, and accepts
-/// nothing more from that peer.
+/// Node 2 pushes a write with the greatest possible Lamport counter. Node 1 keeps its own counter, and quarantines node
+/// 2: it accepts nothing more from it.
 #[test]
 fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
     let mut cluster = Cluster::new(2, |_| ());
@@ -288,7 +293,7 @@ fn a_batch_pushes_only_the_last_of_consecutive_writes_to_a_key() {
     assert_eq!(output.send.len(), 1);
     let envelope = output.send.remove(0).envelope;
     let Message::Push { writes, .. } = &envelope.message else { panic!("a push") };
-    // `covers` is the number of overwritten dots just before a write's own.
+    // A write's `covers` is the number of dots just before its own that it has overwritten, and that are not sent.
     let pushed: Vec<_> = writes.iter().map(|write| (write.seq, write.covers)).collect();
     assert_eq!(pushed, [(2, 1), (3, 0), (6, 2)]);
     cluster.handle(1, Input::Message(NodeId(1), envelope));
@@ -299,7 +304,8 @@ fn a_batch_pushes_only_the_last_of_consecutive_writes_to_a_key() {
 /// A cell that memory corruption removed or changed is repaired from a peer, and both nodes converge.
 #[test]
 fn corruption_is_detected_and_repaired() {
-    // A changed value may win or lose the repair, so no value is expected then.
+    // The cell is first removed, and then given another value. A changed value may win or lose the repair, so in that
+    // case the nodes only have to agree.
     for (corrupted, expected) in [(None, Some("v")), (Some("spoilt"), None)] {
         let mut cluster = Cluster::new(2, |config| config.interval = Duration::from_secs(1));
         for key in 0..10 {
@@ -319,7 +325,8 @@ fn corruption_is_detected_and_repaired() {
     }
 }
 
-/// With more peers than the fan-out, some peers relay each push. A relay window batches the pushes into fewer messages.
+/// With more peers than the fan-out, a writer pushes to only some peers, which relay the write to the others. With a
+/// `relay_window`, a node collects pushes for that long, and so needs fewer messages.
 #[test]
 fn beyond_the_fan_out_relays_forward_writes() {
     for window in [None, Some(Duration::from_millis(1))] {
@@ -390,7 +397,8 @@ fn deliver_from_peer(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<Prot
 
 /// Builds the last chunk of a delta, with no writes and with `vector` as the sender's version vector.
 fn last_chunk(round: RoundId, vector: VersionVector) -> Message {
-    // The delta answers node 1's vector.
+    // `against` is the hash of the digest that the delta answers, which here is node 1's vector. `captured` is the
+    // sender's state, and only a delta's last chunk has it.
     let against = DigestHash::of(&vector_of(&[(1, 1), (2, 1)]));
     let exchange = ExchangeId(7);
     let captured = Some(Captured { vector, lamport: Lamport(2), horizon: None });
@@ -398,12 +406,13 @@ fn last_chunk(round: RoundId, vector: VersionVector) -> Message {
     Message::Delta { round, chunk, digest: None }
 }
 
-/// Node 1 has made one write, but the peer's vector lists a second, in a digest or at the end of a delta.
+/// Node 1 has made one write, but the peer's vector lists a second, in a digest or at the end of a delta. Node 1
+/// concludes that another node writes under its origin, and reports `Impostor`.
 #[test]
 fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
     let impostor =
         [ProtocolViolation::Impostor { dot: Dot { origin: Origin(1), seq: 2 }, made: 1 }];
-    // The peer wants deltas in both directions.
+    // The peer wants to receive a delta (`take`), and to send one (`give`).
     let interest = Interest { take: true, give: true };
     let digest =
         |round| Message::Digest { round, digest: Digest(vector_of(&[(1, 2)])), wish: interest };
@@ -443,6 +452,7 @@ fn a_long_delta_reports_its_progress() {
         })
         .collect();
     assert!(reports.len() >= 5, "{reports:?}");
+    // `expected` is the sender's estimate of the whole delta, and `brought` is what has arrived so far.
     for report in &reports {
         assert_eq!((report.from, report.expected), (NodeId(1), Load { cells: 100, bytes: 10_000 }));
         assert_eq!(report.brought.bytes, 100 * report.brought.cells);
@@ -458,8 +468,9 @@ fn a_long_delta_reports_its_progress() {
     assert!(!cluster.events.iter().any(|event| matches!(event, Event::Filling(_))));
 }
 
-/// A delta's vector is ignored if the delta answers another vector than the receiver's, or belongs to another round.
-/// `deltas_filled` counts the completed deltas.
+/// A node merges the vector at the end of a delta only if the delta answers its own digest. Here it answers another
+/// vector, or belongs to another round. So node 1's vector must not change, and `deltas_filled`, which counts the
+/// completed deltas, must stay 0.
 #[test]
 fn a_vector_is_merged_only_in_answer_to_a_digest() {
     for against in [vector_of(&[]), vector_of(&[(1, 1)])] {
@@ -525,7 +536,8 @@ fn a_write_too_large_for_peers_is_refused_locally() {
     assert!(cluster.is_converged() && cluster.shards[1].store().keys_live() == 2);
 }
 
-/// A node that has left does not rejoin through other nodes' writes or handshakes. It rejoins after `Request::Stay`.
+/// A node that has left does not rejoin through other nodes' writes or handshakes. It rejoins, under a new origin,
+/// after `Request::Stay`, which cancels a leave.
 #[test]
 fn a_node_that_left_rejoins_only_on_request() {
     let mut cluster = Cluster::new(3, |config| config.roster = true);
@@ -557,7 +569,7 @@ fn a_node_that_left_rejoins_only_on_request() {
     assert_eq!(states(&cluster), [Some(State::Left); 3]);
     assert_eq!(cluster.shards[0].state.config().origin, origin);
     assert_eq!(written(&cluster), last, "the node announces its leaving only once");
-    // A node that has left does not resync either.
+    // A node that has left also ignores `Rebuild`, the request for a resync.
     let reply = cluster.handle(0, Input::Request(Token(0), Request::Rebuild));
     assert_eq!(reply, Some(Reply::Nothing));
 
@@ -591,14 +603,15 @@ fn many_peers_can_sync_one_node_concurrently() {
     assert!(cluster.shards[0].state.counters().deltas_filled > 0);
 }
 
-/// At most 8 multi-chunk deltas are sent at once. While those wait for credit that never comes, a single-chunk delta
-/// still goes out.
+/// A node sends at most 8 deltas of several chunks at once. Here 8 peers each get a first chunk and never ask for the
+/// next. A ninth such delta is not started, but one that fits into a single chunk still goes out.
 #[test]
 fn a_single_chunk_delta_bypasses_the_exchange_limit() {
     let mut cluster = Cluster::new(1, |config| config.delta_bytes_max = 200);
     for key in 0..50 {
         cluster.set(0, &format!("k{key}"), "v");
     }
+    // Each peer only wants to receive a delta.
     let interest = Interest { take: true, give: false };
     let mut replies_to_digest = |peer: u128, held| {
         let round = RoundId(peer as u64);
@@ -688,6 +701,7 @@ fn a_stalled_sender_does_not_block_catch_up() {
         let envelope: Envelope = codec::decode(&frame).unwrap();
         let index =
             cluster.shards.iter().position(|shard| shard.state.config().node == to).unwrap();
+        // Only the first chunk of a long delta has a `load`, which is the delta's estimated size.
         let begins =
             matches!(&envelope.message, Message::Delta { chunk, .. } if chunk.load.is_some());
         cluster.handle(index, Input::Message(from, envelope));
@@ -708,6 +722,7 @@ fn a_stalled_sender_does_not_block_catch_up() {
 fn elements_pushed_at_once_give_the_same_list_as_single_pushes() {
     let mut clusters = [0, 1].map(|_| Cluster::new(2, |config| config.value_bytes_max = 9));
     let (key, moment) = (Argument(b"l"), Moment { wall: WallTime(50), dice: 0 });
+    // With `present`, this would be `LPUSHX` or `RPUSHX`.
     let push = |end, element| Lists::Push { key, elements: vec![element], end, present: false };
     let operate = |cluster: &mut Cluster, push| {
         let operation = &Operation::Lists(push);
@@ -726,13 +741,15 @@ fn elements_pushed_at_once_give_the_same_list_as_single_pushes() {
         let last = elements.map(|element| operate(&mut clusters[0], push(end, element)));
         assert_eq!(clusters[1].handle(0, at_once(&elements)), last[3]);
         clusters.iter_mut().for_each(Cluster::deliver);
+        // Reads the whole list at one node of one cluster. `look` executes an operation without changing the store.
         let list = |index: usize, node: usize| {
             let range = Operation::Lists(Lists::Range(key, 0, -1));
             crate::protocol::operation::look(clusters[index].shards[node].store(), &range, moment)
         };
         assert_eq!([list(1, 0), list(1, 1)], [list(0, 0), list(0, 0)]);
     }
-    // `undivided` returns `None` if a write of several cells overlaps with the read.
+    // A separate check, that readers see `SetAll` as atomic. `undivided` runs a read, and returns `None` if a write of
+    // several cells overlapped with it. Here that write happens inside the read.
     let pairs: [(&[u8], &[u8]); 2] = [(b"a", b"1"), (b"b", b"2")];
     let reader = clusters[1].shards[0].reader();
     let set = Input::Request(Token(0), Request::SetAll(&pairs));

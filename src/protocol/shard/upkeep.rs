@@ -1,8 +1,8 @@
 //! Background work: clocks, tombstone collection, expiry, folding and the backlog.
 //!
-//! An *expiry claim* is a member's replicated statement of the times up to which expired keys may be purged
-//! (`lifecycle::expiry`). A *report* is a member's version vector, which shows the writes that all members hold
-//! (`lifecycle::stability`).
+//! Collection, expiry and folding must all know which writes every member has. For that the members exchange *reports*,
+//! which are their durable version vectors (`lifecycle::stability`). Expiry also needs each member's *claim*: a
+//! replicated cell that says up to which expiry time keys may be purged (`lifecycle::expiry`).
 
 use super::Shard;
 use crate::protocol::gossip::Partner;
@@ -27,7 +27,8 @@ use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::notice::Notice;
 
 impl Shard {
-    /// Records a wall-clock reading, and reacts if the clock has jumped.
+    /// Records a wall-clock reading. If it is far from the time that the previous reading predicts, the clock has
+    /// jumped. Strong mode is then told of that, and after a jump backwards so is expiry.
     pub(crate) fn on_wall_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let expected = self.state.wall();
         self.state.set_wall(now, wall);
@@ -40,9 +41,13 @@ impl Shard {
         }
     }
 
-    /// Uses a request's timestamp to detect that the clock was set or the machine has slept, which the next wake-up
-    /// would show too late. A timestamp up to `GRACE` in the past is ignored, because the request may have been queued.
-    /// A timestamp in the future is adopted, except while this replica executes requests on its own copy.
+    /// Checks the wall time `wall` at which a client's request was made. If the clock was set or the machine has slept,
+    /// the shard would otherwise learn of that only at its next wake-up, after it has handled the request.
+    ///
+    /// `wall` is recorded as a new clock reading in two cases:
+    /// - It is more than `GRACE` behind the last reading. A smaller difference may just mean that the request was
+    ///   queued.
+    /// - It is ahead of the shard's time, and this replica does not execute requests locally, as in strong mode.
     pub(crate) fn check_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let millis_behind = self.state.last_wall_reading().0.saturating_sub(wall.0);
         let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
@@ -64,8 +69,9 @@ impl Shard {
             return;
         }
         let own = self.state.wall();
-        // A reading that came over a slow link is behind by up to the link's latency, half a round trip. So move each
-        // reading towards this node's clock by up to that much.
+        // A reading that came over a slow link looks older than the peer's clock really is, because of its time in
+        // transit. So a reading that is behind this node's clock is moved towards it, by at most half the `slack`. The
+        // slack is the part of the slowest link's round trip above 250 ms.
         let latency_millis = self.gossip.peers().slack.times(1, now).as_millis() as u64 / 2;
         let readings =
             self.roster.actives().filter_map(|(node, _)| self.strong.log().clock_of(now, node));
@@ -75,7 +81,7 @@ impl Shard {
         self.state.update_hybrid(now, others);
     }
 
-    /// Runs with each round, whose peer is `partner`. Exchanges reports for tombstone collection, and repeats
+    /// Runs whenever gossip has picked a `partner` for a round. Exchanges reports with that peer, and repeats
     /// handshakes that were lost.
     pub(super) fn maintain_links(&mut self, now: Time, partner: Partner, output: &mut Output) {
         let Self { collection, state, gossip, roster, expiry, .. } = self;
@@ -83,12 +89,13 @@ impl Shard {
             let expiry_waits = expiry.awaits_reports(state);
             collection.exchange_reports(state, gossip, roster, partner.peer, expiry_waits, output);
         }
-        // A clock may look skewed only because its readings are old, and a handshake renews them.
+        // The hybrid clock may take this node's clock for skewed only because the readings of the peers' clocks are
+        // old. A handshake brings a new reading.
         if partner.needs_handshake || state.is_clock_skewed() {
             self.exchange_handshakes(now, partner.peer, output);
         }
         if self.state.config().roster {
-            // `peers_due_for_handshake` lists the peers whose links are not open both ways.
+            // Also retry the other peers whose links do not yet carry writes in both directions.
             for peer in self.gossip.peers_due_for_handshake(&self.state, now) {
                 self.exchange_handshakes(now, peer, output);
             }
@@ -110,7 +117,8 @@ impl Shard {
         )
     }
 
-    /// Collects the tombstones that all members hold, if a collection step is due.
+    /// If collection is due, collects the next few of the tombstones that all members have. Before each pass over the
+    /// tombstones, it retires the members that are absent for too long.
     pub(crate) fn collect_tombstones(&mut self, now: Time, output: &mut Output) {
         if !self.collection.begin_step(&self.state, now) {
             return;
@@ -129,14 +137,14 @@ impl Shard {
         }
     }
 
-    /// Retires members that have been absent too long or that hold up freeing memory, and drops the backlog of retired
-    /// ones once it is full.
+    /// Retires the members that have been absent too long, or whose absence keeps this node from freeing memory that it
+    /// needs. Also gives up the backlog of retired members once it is full.
     ///
-    /// Both need links to a majority (`lifecycle::roster::majority`), so that at most one side of a partition acts
-    /// automatically.
+    /// This node does either only while it has links to a majority (`lifecycle::roster::majority`), so that at most one
+    /// side of a partition acts automatically.
     ///
-    /// The length of an absence is not persisted, so a restart resets it. The first member whose timer runs out retires
-    /// the absent one for the whole cluster.
+    /// Each member times an absence by itself, in memory, and so starts again from zero after a restart. The first
+    /// member whose timer runs out retires the absent one for the whole cluster.
     pub(crate) fn retire_absent_members(&mut self, now: Time, output: &mut Output) {
         let has_majority = self.roster.is_linked_to_majority(&self.state, &self.gossip, &[]);
         let others = self.roster.actives().map(|(node, _)| node);
@@ -161,11 +169,13 @@ impl Shard {
                 self.retire(now, node, may_return, output);
             }
         }
-        // Drop all backlogs if memory is full, or if the clocks were set back. In the latter case this node must lower
-        // its expiry claim, which would have to wait for every retired member that has a backlog.
+        // Give up the backlog of all retired members at once if memory is full, or if the clocks were set back. In the
+        // latter case this node must lower its expiry claim. That needs every member that has a backlog to take part,
+        // and a retired one is not there to do so.
         let must_drop_all = self.state.is_full() || self.expiry.claim_is_ahead(&self.state);
         for node in self.backlog.step(&self.state, &self.roster, must_drop_all) {
             if let Some(member) = self.roster.member(node).filter(|_| has_majority).cloned() {
+                // Write the member's roster entry again (`enroll`), now without a backlog.
                 let has_backlog = false;
                 self.enroll(now, node, member, has_backlog, output);
                 self.state.notify(Notice::Warning(format!(
@@ -177,8 +187,8 @@ impl Shard {
         }
     }
 
-    /// If an expiry step is due, purges the keys that all members agree are purgeable, and advances this node's expiry
-    /// claim.
+    /// If an expiry check is due, purges the expired keys that all members have agreed to purge, and advances this
+    /// node's expiry claim.
     pub(crate) fn expire(&mut self, now: Time, output: &mut Output) {
         let Some(has_expired_keys) =
             self.expiry.begin_step(&mut self.state, &self.gossip, now, output)
@@ -186,12 +196,14 @@ impl Shard {
             return;
         };
         if has_expired_keys {
-            // Without tombstones, `collect_tombstones` would not retire the absent members that hold up purging.
+            // An absent member blocks purging until it is retired. `collect_tombstones` retires members too, but does
+            // not run unless there are tombstones.
             self.retire_absent_members(now, output);
         }
-        // The log's clock advances only with its entries, and no key is purgeable beyond that clock. So propose an
-        // empty entry until it has passed the first expiry time. Otherwise an idle node that is out of memory would
-        // never purge a key.
+        // In strong mode a key can be purged only once the log's clock has passed its expiry time, and that clock
+        // advances only with new entries. In an idle cluster it stands still, so a node that is out of memory would
+        // never purge a key. Therefore propose an empty entry (a `tick`) while the log's clock is behind the earliest
+        // expiry time.
         let first_deadline = self.state.store().first_deadline();
         let log_time = self.strong.log().wall(self.strong.hard_state());
         if log_time
@@ -212,12 +224,13 @@ impl Shard {
         if let Some(claim) =
             self.expiry.advance(&mut self.state, cluster, stable, has_expired_keys, output)
         {
+            // Publish the new claim. A claim is also called a watermark.
             self.writer().write_watermark(now, claim, output);
         }
     }
 
-    /// Continues pruning after the last fold. If a check is due and this node is the leader, also takes the next step
-    /// of a new fold.
+    /// Does the background work of folding. Every node continues to remove the last fold's dropped origins from its
+    /// cells (`prune`). If a check is due, the member that leads folds also takes the next step of a new one.
     pub(crate) fn advance_fold(&mut self, now: Time, output: &mut Output) {
         self.folding.prune(&mut self.state, now);
         if !self.folding.begin_step(now) {
@@ -244,6 +257,7 @@ impl Shard {
             .map_or(Step::Wait, |stable| folding.advance(state, roster, &log_dependencies, &stable))
         {
             Step::Wait => {
+                // The next step needs all members to have the previous step's writes, so ask for their reports.
                 let fold_waits = true;
                 for peer in gossip.peers().ids().collect::<Vec<_>>() {
                     collection.exchange_reports(state, gossip, roster, peer, fold_waits, output);
@@ -257,8 +271,9 @@ impl Shard {
         }
     }
 
-    /// Applies a fold, and suspends all links until the peers have it too. Sends a handshake to every peer except
-    /// `answered_peer`, whose own handshake the caller is answering.
+    /// Applies a fold. Replicas exchange writes only while they have the same fold, so this suspends gossip with every
+    /// peer, and sends it a handshake from which it learns of the fold. `answered_peer` gets none here, because the
+    /// caller is about to answer that peer's own handshake.
     pub(super) fn apply_fold(
         &mut self,
         now: Time,

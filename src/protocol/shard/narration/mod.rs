@@ -1,6 +1,8 @@
 //! Messages, log slots and version vectors in plain words, for the dashboard's timeline.
 //!
-//! Keys and values appear only in fields named `commands`, so that a viewer who may not read them gets the rest.
+//! Keys and values appear only in fields named `commands`. The dashboard can thus remove those fields for a viewer who
+//! may not read the data, and show the rest.
+//!
 //! Slots are numbered from 1 here: a voter that has applied 5 slots has applied "slot 5".
 
 mod commands;
@@ -91,6 +93,7 @@ impl Slot {
     /// The latest slots that a voter has recorded after slot `after`.
     pub(crate) fn latest(shard: &Shard, after: u64) -> Vec<Self> {
         let slots = shard.strong.log().group().map(|group| group.latest_slots(RECORDS_MAX));
+        // The log's own indexes start at 0, so index `after` is the slot that is shown as `after + 1`.
         let slots = slots.unwrap_or_default().split_off(&after).into_iter();
         let slot = |(index, entries): (u64, Vec<&[u8]>)| {
             let (summary, commands) = commands::of_entries(&entries);
