@@ -1,7 +1,8 @@
-//! Records when writes arrived at this node, to about a second, so that `why` can report the age of a key's value.
+//! Records when writes arrived at this node, to about a second, so that `QUORUMOR.WHY` can report the age of a key's
+//! value.
 //!
 //! A timestamp in every cell would cost too much. Instead the version vector is sampled every second, and one entry
-//! covers all of an origin's new writes. The entries are kept in a bounded ring buffer, in memory only.
+//! stands for all of an origin's new writes. The entries are kept in a bounded ring buffer, in memory only.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -26,8 +26,8 @@ impl Replicated {
         self.touched = enabled.then(|| self.take_touched());
     }
 
-    /// Lists `key` as touched, unless listing is off or it is the last key in the list. Events cannot replace this
-    /// list, because some changes have none, such as the end marker that records a key's expiry.
+    /// Lists `key` as touched, unless listing is off or it is already the last key in the list. A watch cannot use
+    /// change events instead, because some cells cause none, such as the end marker that records a key's expiry.
     #[inline]
     pub(crate) fn touch(&mut self, key: &Key) {
         if let Some(touched) = self.touched.as_mut().filter(|it| it.last() != Some(key)) {
@@ -52,8 +52,11 @@ impl Replicated {
         output: &mut Output,
     ) {
         let exists = self.store.reader().has_stored_value(key);
-        // Emit nothing during a resync, whose writes are old to the rest of the cluster. Nor for a silent change, a key
-        // that existed neither before nor after, or a probe key of `compare --attach`.
+        // Emit nothing in these cases:
+        // - This replica is resyncing, so the writes are old to the rest of the cluster.
+        // - The change is `SILENT`: the cell only clears a key that the same write fills again.
+        // - The key existed neither before nor after the write.
+        // - The key is one that `compare --attach` writes for its measurements.
         if self.integrity.is_resyncing()
             || change == Some(Change::SILENT)
             || !existed && !exists

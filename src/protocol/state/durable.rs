@@ -143,9 +143,9 @@ impl LamportReservation {
         self.ceiling
     }
 
-    /// Journals a higher ceiling once `lamport` has used half of the reservation. The other half is many times what is
-    /// written before the next sync, so the new ceiling is normally durable before the old one is reached. A counter
-    /// that jumps, as a hybrid clock does after a pause, can pass the old ceiling sooner.
+    /// Journals a higher ceiling once `lamport` has used half of the reservation. The remaining half is far more than
+    /// the node can use before the next sync, so the new ceiling is normally durable before the old one is reached. A
+    /// counter that jumps, as a hybrid clock does after a pause, can pass the old ceiling sooner.
     pub(crate) fn reserve(&mut self, lamport: Lamport, append: &mut Append) {
         if lamport.0.saturating_add(LAMPORT_RESERVED / 2) > self.ceiling.0 {
             self.ceiling = Lamport(lamport.0.saturating_add(LAMPORT_RESERVED));

@@ -1,11 +1,12 @@
 //! Applies folds to the replicated state, and handles writes from the origins that they dropped.
 //!
-//! A fold *drops* finished origins from the version vector, and puts one *marker* dot in their place, which identifies
-//! the fold. The fold's record remembers which dots of the dropped origins all members had: the fold *holds* those
-//! dots. Its *cut* is the vector of dots that all members had of the remaining origins.
+//! A fold *drops* finished origins from the version vector. In their place it adds one dot, the *marker*, which
+//! identifies the fold. The fold's record remembers which dots of the dropped origins all members had, and the fold is
+//! said to *hold* those dots. The record also has the *cut*: the dots that all members had of the origins that stay.
 //!
-//! A returning member may bring a dot of a dropped origin that the fold does not hold. That *reopens* the origin: it is
-//! back in the vector until the next fold.
+//! Suppose that origin A is dropped when all members have its dots 1 to 10. The fold then holds those ten, and a write
+//! that arrives with one of them is known. But a returning member may bring dot 11. That *reopens* A: it is back in the
+//! vector, with dots 1 to 11, until the next fold.
 
 use super::Replicated;
 use crate::protocol::model::cell::{CellWrite, Write};
@@ -16,7 +17,7 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::boundary::Output;
 
-/// The `covers` argument for journaling a cell that stands in for no earlier dots.
+/// For a journaled cell, the number of dots just before its own that it has overwritten: none.
 const COVERS_NO_DOTS: u32 = 0;
 
 impl Replicated {
@@ -39,9 +40,11 @@ impl Replicated {
         Context { vector: &self.vector, fold: self.fold() }
     }
 
-    /// Whether the write's origin is dropped and the fold holds all the write's dots, so that the write is old. If the
-    /// origin is dropped but the write has a new dot, this reopens the origin, with all the dots that the fold holds of
-    /// it.
+    /// Checks an incoming write against the fold. Returns true if its origin is dropped and the fold holds all its
+    /// dots, so that the write is already known.
+    ///
+    /// If the origin is dropped but the write has a new dot, this reopens the origin and returns false. It puts the
+    /// origin's dots from the fold back into the vector, and the caller then merges the write as usual.
     #[inline]
     pub(crate) fn is_folded_or_reopens(&mut self, write: &Write) -> bool {
         let origin = write.stamp.origin;
@@ -54,14 +57,15 @@ impl Replicated {
         is_folded
     }
 
-    /// Whether the dot's origin is dropped and the fold holds the dot. Its cell is then stored here, or was replaced,
-    /// or was merged by the fold.
+    /// Whether the dot's origin is dropped and the fold holds the dot. This replica has then received the dot's cell.
+    /// It may still store it, or the cell was overwritten, or the fold merged it with others.
     pub(crate) fn fold_holds(&self, dot: Dot) -> bool {
         self.has_dropped(dot.origin) && self.fold().is_some_and(|it| it.holds(dot))
     }
 
-    /// Whether `cell`, which this replica does not hold, is a dropped origin's share of a counter that a fold has
-    /// summed up here. Its increments may then be part of that sum already.
+    /// Whether restoring `cell`, which this replica does not store, could count increments twice. That is so if the
+    /// cell is a dropped origin's count, and a fold has merged counts of the same key into a sum here. The sum may
+    /// already include the cell's increments.
     pub(crate) fn may_have_counted(&self, cell: &CellWrite) -> bool {
         role::is_count(cell)
             && role::owner(&cell.key, &cell.field)
@@ -70,14 +74,14 @@ impl Replicated {
             && self.store.has_merged_count(&cell.key)
     }
 
-    /// Whether this node holds all dots of `theirs`, in its vector or through its fold.
+    /// Whether every dot of `theirs` is in this replica's vector, or held by its fold.
     pub(crate) fn has_all(&self, theirs: &VersionVector) -> bool {
         self.context().covers(theirs)
     }
 
-    /// Applies a fold: merges the dropped origins' counts and set adds, adds the marker to the vector and drops those
-    /// origins. This node must hold all dots of the fold's cut. The merged cells and the marker are journaled
-    /// atomically.
+    /// Applies a fold. It merges the dropped origins' cells of each counter and of each set member, adds the marker to
+    /// the vector, and drops those origins. This replica must already have all dots of the fold's cut. The merged cells
+    /// and the marker are journaled atomically.
     pub(crate) fn apply_fold(&mut self, fold: Fold, output: &mut Output) {
         let has_journal = self.has_journal();
         #[cfg(test)]
@@ -102,15 +106,16 @@ impl Replicated {
         self.adopt_fold(fold);
     }
 
-    /// Reapplies the vector's fold, to remove dropped origins that a replay or a join has brought back.
+    /// Drops the origins of the vector's latest fold again, because a replay of the journal or a join may have brought
+    /// them back.
     pub(super) fn resume_fold(&mut self) {
         if let Some(fold) = self.store.fold_record(self.vector.marker()) {
             self.adopt_fold(fold);
         }
     }
 
-    /// Removes the fold's dropped origins from all vectors, deletes the metadata that the fold makes obsolete, and
-    /// makes it the current fold.
+    /// Makes `fold` the current fold, and removes its dropped origins from all vectors. Also deletes the roster entries
+    /// and expiry claims of former members, and the records of earlier folds.
     fn adopt_fold(&mut self, fold: Fold) {
         fold.strip(&mut self.vector);
         fold.strip(&mut self.horizon);

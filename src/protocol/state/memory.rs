@@ -4,12 +4,13 @@
 
 use super::Replicated;
 
-/// The strong-mode logs of the node's other data replicas, with which this replica's log shares its part of the limit.
+/// The size of the strong-mode logs of the node's other data replicas. All of a node's logs must fit into one fraction
+/// of the memory limit, so each needs to know about the others.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OtherLogs {
     /// How many logs there are.
     pub(crate) count: usize,
-    /// The bytes of their *tails*, the records that they still keep.
+    /// The bytes of the records that they still keep.
     pub(crate) bytes: usize,
 }
 

@@ -1,15 +1,15 @@
 //! The replicated state: the store, its version vector and the clocks.
 //!
-//! [`Replicated`] is what the components above work on. It validates writes, and knows which of them are durable. It
-//! knows nothing of peers.
+//! [`Replicated`] is the state that the shard's components borrow and work on. It validates writes, and knows which of
+//! them are durable. It knows nothing of peers.
 //!
-//! A replica *holds* a dot if the dot is in its version vector. The dot's cell is then stored here, or has been
-//! superseded or removed for good, so the replica never asks for it again. The method `holds` is stricter: it also
-//! requires the earlier dots of that origin.
+//! A replica *holds* a dot if the dot is in its version vector, and the methods named `hold…` add dots to it. The dot's
+//! cell is then stored here, or has been superseded or removed for good, so the replica never asks for it again. The
+//! method `holds` is stricter: it also requires the earlier dots of that origin.
 //!
-//! The module `origin` has this node's counters and incarnations, `resync` the horizon and the steps of a resync,
-//! `folded` the latest fold, and `memory` the limit. The fields are private, but the store, the transfers, the
-//! statistics and the random source are exposed by mutable reference.
+//! More methods are in the child modules: `origin` has this node's counters and incarnations, `resync` the horizon and
+//! the steps of a resync, `folded` the latest fold, and `memory` the memory limit. The fields are private, but the
+//! store, the transfers, the statistics and the random source are exposed by mutable reference.
 
 mod arrivals;
 mod changes;
@@ -82,11 +82,11 @@ pub(crate) struct Replicated {
     other_logs: OtherLogs,
     /// Whether eviction can still free memory in any of the node's replicas.
     can_evict: bool,
-    /// Whether a merge that changes a key emits an event.
+    /// Whether a merge that changes a key emits a keyspace event.
     emits_changes: bool,
     /// The last change event, with its write's stamp and its key, to suppress duplicates.
     last_change: Option<(Stamp, Key, Change)>,
-    /// The keys that cells were merged into, while a mirroring watch needs them.
+    /// The keys that cells were merged into, for a watch that mirrors the data. `None` while no such watch needs them.
     touched: Option<Vec<Key>>,
     /// Statistics for status reports and metrics.
     counters: Counters,
@@ -96,9 +96,11 @@ pub(crate) struct Replicated {
     /// The last wall-clock reading. The next field says when it was taken.
     wall: WallTime,
     wall_read_at: Time,
-    /// The physical part of the clock, or `None` with a plain Lamport clock.
+    /// The wall-clock part of the hybrid logical clock, or `None` if stamps come from a plain Lamport clock.
     hybrid: Option<Hybrid>,
+    /// The Lamport counters that are reserved in the journal, so that none is reused after a crash.
     reservation: LamportReservation,
+    /// The part of `vector` that is known to be durable.
     durable: Durable,
     conflicts: Conflicts,
     arrivals: Arrivals,
@@ -168,7 +170,8 @@ impl Replicated {
         Self::recovered(config, store, Recovered::default())
     }
 
-    /// Adopts the values that higher components have recovered. Call it before the first input.
+    /// Completes a recovery with the values that strong mode and the resync have recovered. Call it before the first
+    /// input.
     pub(crate) fn resume(&mut self, epoch: Epoch, orphan_bytes: usize, is_resyncing: bool) {
         (self.epoch, self.orphan_bytes) = (epoch, orphan_bytes);
         if is_resyncing {
@@ -194,8 +197,8 @@ impl Replicated {
         } = tuning;
     }
 
-    /// Supports `levels` instead of this build's wire levels. The level in use stays `in_use`. Call it before the first
-    /// input.
+    /// Makes this replica support the wire levels `levels` instead of this build's. It starts at the level `in_use`.
+    /// Call it before the first input.
     pub(crate) fn support_levels(&mut self, levels: Levels, in_use: u8) {
         self.level = ClusterLevel::new(levels);
         self.level.raise(in_use);
@@ -221,8 +224,9 @@ impl Replicated {
         self.wall
     }
 
-    /// Adds to the vector the dots that `write` stands in for (`Write::covers`). They were its origin's preceding
-    /// writes to the same cell, so they are superseded and will not be sent.
+    /// Adds to the vector the dots of the earlier writes that `write` replaces. If an origin writes one cell under the
+    /// dots 5, 6 and 7, it may send only write 7, with `Write::covers` set to 2. The dots 5 and 6 will not be sent, so
+    /// they are added here.
     #[inline]
     pub(crate) fn hold_covered(&mut self, write: &Write) {
         if write.first_seq() < write.seq {
@@ -238,7 +242,7 @@ impl Replicated {
     }
 
     /// Merges a peer's vector, once the peer has sent all the cells that this replica lacked, as at the end of a delta.
-    /// Does nothing if that vector belongs to another fold than this replica's, as when a fold was applied meanwhile.
+    /// Does nothing if the two vectors have different fold markers, as when one replica has applied a fold meanwhile.
     pub(crate) fn hold(&mut self, peer_vector: &VersionVector, output: &mut Output) {
         if peer_vector.marker() == self.vector.marker() {
             self.merge_into_vector(peer_vector, output);
@@ -253,8 +257,8 @@ impl Replicated {
         self.vector.merge(dots);
     }
 
-    /// Returns the trailer of a delta: the vector, and a Lamport counter that bounds its dots. `with_horizon` adds the
-    /// horizon, which a resyncing peer needs.
+    /// Returns the state that a delta's sender records when the exchange begins: the vector, and a Lamport counter that
+    /// no sequence number in it exceeds. `with_horizon` adds the horizon, which a resyncing peer needs.
     pub(crate) fn capture(&self, with_horizon: bool) -> Captured {
         let horizon = with_horizon.then(|| self.horizon.to_send());
         Captured { vector: self.vector.to_send(), lamport: self.lamport, horizon }
@@ -392,8 +396,8 @@ impl Replicated {
         std::mem::take(&mut self.notices)
     }
 
-    /// Makes a backup's stamp comparable with this cluster's stamps. A stamp from an unknown origin or a later epoch
-    /// belongs to another history, so it gets the lowest epoch and counter.
+    /// Makes a stamp from a backup file comparable with this cluster's stamps. A stamp from an unknown origin or a
+    /// later epoch belongs to another history, so it gets the lowest epoch and counter.
     pub(crate) fn comparable(&self, stamp: Stamp) -> Stamp {
         let is_known_origin =
             self.vector.origin(stamp.origin).is_some() || self.has_dropped(stamp.origin);
@@ -406,11 +410,13 @@ impl Replicated {
 
     /// Adds to the vector the dots of the versions that a collected tombstone had superseded.
     ///
-    /// Such a version may never have arrived here, and if the nodes that held it are gone, only the tombstone names it.
-    /// Without this step, a node that returns with the version would find it missing from our vector. It would then
-    /// take the version for a write that the cluster has not seen, and keep it, which undoes the delete.
+    /// Suppose that node A sets a key, and node B deletes it. This replica receives only B's tombstone, and then both
+    /// nodes are retired. Only the tombstone's causal context names A's version, and collecting the tombstone would
+    /// lose that. If A returned, it would find its dot missing from this vector. It would take its version for a write
+    /// that the cluster has not seen, and keep it, which undoes the delete.
     ///
-    /// This is safe because every active member has the tombstone, so none stores any of these versions or ever will.
+    /// Adding the dots is safe because every active member has the tombstone, so none stores any of these versions or
+    /// ever will.
     pub(crate) fn hold_superseded(&mut self, superseded: &Seen, output: &mut Output) {
         let without_dropped_origins = superseded.without(|origin| self.has_dropped(origin));
         let held = hold_superseded(

@@ -24,8 +24,8 @@ impl Replicated {
         CellWrite { key, field, content, seen }
     }
 
-    /// Uses up the Lamport counter and the dots of a new write of this node, and renews the journal's reservation of
-    /// counters if needed.
+    /// Records that a new write of this node has used up its Lamport counter and its dots. If needed, reserves further
+    /// counters in the journal (see `durable`).
     pub(crate) fn issue(&mut self, write: &Write, output: &mut Output) {
         (self.lamport, self.seq) = (write.stamp.lamport, write.last_dot().seq);
         if self.has_journal() {
@@ -41,8 +41,9 @@ impl Replicated {
         Dot { origin: self.config.origin, seq: self.seq }
     }
 
-    /// Switches to a new origin. Its incarnation is above `after`, and has 32 random bits, so that a copy of the data
-    /// directory chooses another one.
+    /// Switches to a new origin, which is derived from a new incarnation number. That number is above `after` and above
+    /// the current one. It has 32 random bits, so that a node that runs on a copy of the data directory chooses a
+    /// different one.
     pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
         let current = self.config.incarnation;
         // Mixing in the current incarnation separates copies even if their random sources agree.

@@ -1,7 +1,10 @@
 //! The horizon, and the changes that a resync makes to the cells, the vector and the journal.
 //!
-//! `lifecycle::join` decides what to keep when this replica joins a peer's full copy with its own data. The methods
-//! here carry that out. Records between `begin_unit` and `end_unit` form a *unit*, which becomes durable atomically.
+//! The horizon has the dots up to which this replica has collected tombstones.
+//!
+//! When this replica joins a peer's full copy with its own data, `lifecycle::join` decides what to keep, and the
+//! methods here carry that out. The journal records between `begin_unit` and `end_unit` form a *unit*, which becomes
+//! durable atomically.
 
 use super::Replicated;
 use crate::protocol::model::cell::{Key, Write};
@@ -11,10 +14,10 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::boundary::Output;
 
-/// How many bytes of cells are exported per step when the whole state is rewritten to the journal.
+/// How many bytes of cells `rewrite_journal` exports at a time.
 const REWRITE_BYTES: usize = 1 << 20;
 
-/// The `covers` argument for journaling a cell that stands in for no earlier dots.
+/// The `covers` argument for journaling a cell that stands in for no earlier dots of its origin (see `Write::covers`).
 const COVERS_NO_DOTS: u32 = 0;
 
 impl Replicated {
@@ -28,7 +31,8 @@ impl Replicated {
 
     /// Whether this replica may perform a background duty now.
     pub(crate) fn may(&self, duty: Duty) -> bool {
-        // A voter must hold exactly what the log has applied, so late writes keep a replica out of consensus.
+        // A voter's data must be exactly what the log has applied. Late writes are not in the log yet, so a replica
+        // that has any stays out of consensus.
         self.integrity.permits(duty) && (duty != Duty::Consensus || self.store.late().is_none())
     }
 
@@ -44,11 +48,15 @@ impl Replicated {
         self.integrity.begin_resync();
     }
 
-    /// Collects the tombstones that a peer has collected already and that would supersede its new cells in `writes`.
-    /// Returns whether that added any dots to the horizon.
+    /// Before a peer's `writes` are merged, collects the tombstones that would supersede them and that the peer has
+    /// collected already. Returns whether that added any dots to the horizon.
     ///
-    /// If `peer_vector` has a tombstone's dot and the peer still sends a cell that the tombstone covers, the peer has
-    /// collected the tombstone. The cell has survived there, so it must survive here too.
+    /// Suppose that the peer has collected a key's tombstone, and has then accepted a write to that key with a lower
+    /// stamp. This replica still stores the tombstone, so it would discard the write, and the two would differ. It
+    /// therefore collects the tombstone too.
+    ///
+    /// The peer must have collected a tombstone if `peer_vector` has its dot, and yet the peer sends a cell that would
+    /// lose to it.
     pub(crate) fn forget_deletes(
         &mut self,
         writes: &[Write],
@@ -68,7 +76,8 @@ impl Replicated {
                         self.store.collect(dot);
                         collected.insert(dot);
                     } else if self.fold_holds(dot) {
-                        // The fold's marker, which is in the horizon already, stands for this dot, so it is not added.
+                        // A fold has dropped this dot's origin from the vectors. The horizon has the fold's marker, a
+                        // single dot that stands for all dropped origins, so this dot need not be added.
                         self.store.collect(dot);
                     }
                 }
@@ -80,9 +89,10 @@ impl Replicated {
         !collected.is_empty()
     }
 
-    /// Removes the cells with these `dots` from a key, without leaving tombstones. The journal can only record the
-    /// purge of a key's cells up to a stamp, so this purges the whole key and then merges and journals its other cells
-    /// again.
+    /// Removes the cells with these `dots` from a key, without leaving tombstones.
+    ///
+    /// The journal has no record for that. It can only record a *purge*, which drops all of a key's cells up to a
+    /// stamp. So this purges the whole key, and then merges and journals the cells that should stay again.
     pub(crate) fn remove_cells(&mut self, key: &Key, dots: &VersionVector, output: &mut Output) {
         let cells = self.store.cells_of(key);
         let Some(greatest_stamp) = cells.iter().map(|(stamp, ..)| *stamp).max() else { return };
@@ -104,8 +114,8 @@ impl Replicated {
 
     /// Ends a join by adopting the new vector and horizon. Call it within a unit of records.
     ///
-    /// Journal records can only add to the vector and the horizon. So if either has lost dots, the caller must set
-    /// `must_rewrite`, and the whole state is written again.
+    /// When the journal is replayed, its records only add dots to the vector and the horizon. So if the join has
+    /// removed dots from either, the caller must set `must_rewrite`, and the whole state is journaled again.
     pub(crate) fn end_join(
         &mut self,
         vector: VersionVector,
@@ -128,7 +138,9 @@ impl Replicated {
         }
     }
 
-    /// Rewrites the whole state to the journal. A restart before the next [`Self::end_join`] resumes the resync.
+    /// Journals that the state starts over (`emptied`), followed by the whole present state. A replay takes that for an
+    /// interrupted resync until [`Self::end_join`] has journaled `resynced`, so a restart before then resumes the
+    /// resync.
     pub(crate) fn rewrite_journal(&self, output: &mut Output) {
         if !self.has_journal() {
             return;

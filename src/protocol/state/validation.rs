@@ -33,9 +33,9 @@ impl Replicated {
 
     /// Checks that the vector has room for all origins of these writes.
     pub(crate) fn validate_origin_count(&self, writes: &[Write]) -> Result<(), ProtocolViolation> {
-        // Skip all writes during a resync, because a full copy also has cells of origins that a fold has dropped, and
-        // those origins leave the vector when the resync ends. Also skip writes that the fold holds, which add no
-        // origin.
+        // Two kinds of write do not count. During a resync none does: a full copy also has cells of origins that a fold
+        // has dropped, and those origins leave the vector when the resync ends. And a write that is already part of
+        // this node's fold (`fold_holds`) does not bring its origin back into the vector.
         let writes = writes
             .iter()
             .filter(|write| !self.integrity.is_resyncing() && !self.fold_holds(write.dot()));
@@ -59,9 +59,9 @@ impl Replicated {
         }
     }
 
-    /// Returns whether `violation` shows amnesia, in which case the caller must not quarantine the peer. That is so for
-    /// an `Impostor` in a cluster with a roster. The finding is kept until `take_amnesia`, whose caller starts a
-    /// resync.
+    /// Returns whether `violation` shows amnesia: this node has lost writes that it once issued. The caller must then
+    /// not quarantine the peer. In a cluster with a roster, every `Impostor` is taken that way. The finding is kept
+    /// until `take_amnesia`, whose caller starts a resync.
     pub(crate) fn record_amnesia(&mut self, violation: &ProtocolViolation) -> bool {
         let is_amnesia =
             self.config.roster && matches!(violation, ProtocolViolation::Impostor { .. });
@@ -84,12 +84,14 @@ impl Replicated {
         self.validate_own_dot(Dot { origin, seq })
     }
 
-    /// Checks the trailer of a delta, and raises this node's Lamport counter to the sender's. The trailer's vector must
-    /// be plausible, because once it is merged, this node never requests its dots.
+    /// Checks the version vector and Lamport counter that a peer sends with the last chunk of a delta, or with a state
+    /// transfer. Also raises this node's counter to the sender's. A false vector would do lasting harm: once it is
+    /// merged, this node never requests the dots that it lists.
     ///
-    /// No dot's sequence number exceeds the Lamport counter of its stamp, so a dot above this node's counter is
-    /// impossible. The delta's cells alone may not raise that counter far enough, because the cell with the greatest
-    /// stamp may have been a collected tombstone. That is why the trailer has the sender's counter.
+    /// A write's sequence number never exceeds the Lamport counter in its stamp. So once this node's counter is at
+    /// least the sender's, the vector cannot have a dot with a higher sequence number. The delta's cells alone may not
+    /// raise the counter that far, because the latest write may have been a delete whose tombstone is collected. That
+    /// is why `Captured` includes the sender's counter.
     pub(crate) fn validate_capture(
         &mut self,
         captured: &Captured,

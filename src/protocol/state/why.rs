@@ -127,8 +127,8 @@ impl Replicated {
         output: &mut Output,
     ) {
         let conflict = Conflict { key, winner, loser };
-        // The only internal keys that get here are the probes of `compare --attach`, which counts their conflicts
-        // itself, from the events.
+        // The only internal keys that get here are those that `compare --attach` writes for its measurements. It counts
+        // their conflicts itself, from the events.
         if !conflict.key.is_internal() {
             self.counters.conflicts += 1;
             self.conflicts.remember(self.now, field, conflict.clone());
@@ -140,8 +140,8 @@ impl Replicated {
     /// example, the cluster deleted a hash and collected the tombstone while this replica, cut off, added a field. The
     /// join removes the old fields but keeps the new one, which was concurrent with the delete.
     ///
-    /// `kept` has the dots that the peer had not seen. `removed` lists the keys from which the join removed live cells,
-    /// each with the highest stamp removed, which is reported as the loser.
+    /// `unseen_by_peer` has the dots that the peer had not seen. `removed` lists the keys from which the join removed
+    /// live cells, each with the highest stamp removed, which is reported as the loser.
     pub(crate) fn record_surviving_keys(
         &mut self,
         removed: Vec<(Key, Stamp)>,
