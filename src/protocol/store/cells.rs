@@ -1,12 +1,16 @@
 //! The cells of one key, other than its whole-key cell, with lookup by name, by dot and in sorted order.
 //!
-//! Most keys have *few* cells, which are stored in one sorted vector. In a *large* key, with *many* cells, each cell
-//! has a stable position, its *place*. A hash table maps names to places, and the store's dot index (`index`) maps dots
-//! to places. A write therefore updates no sort order, unless a read has built one (`orders`). List elements are
-//! indexed by a sorted list of names instead of the hash table, because they are read in order and rarely overwritten.
+//! A cell's *name* is its field, and a cell is *live* unless it is a tombstone. A key stores its cells in one of two
+//! forms:
 //!
-//! A cell's *name* is its field. A set member has one cell, an *add*, for each origin that added it, and the names of
-//! these cells share a *prefix*. A cell is *live* unless it is a tombstone.
+//! - A *small* key (`Form::Few`) has one vector, sorted by name. Most keys are small.
+//! - A *large* key (`Form::Many`) gives each cell a *place*: an index that stays the same when other cells are inserted
+//!   or removed. A hash table maps names to places, and the store's dot index (`index`) maps dots to places. A write
+//!   therefore has no sort order to update, unless a read has built one (`orders`). List elements are the exception.
+//!   They are read in order and rarely overwritten, so a sorted list of names indexes them instead of the hash table.
+//!
+//! A set member has one cell, an *add*, for each origin that added it. The names of one member's cells begin with the
+//! same *prefix*.
 //!
 //! Invariants: every cell can be found by its name, and in a large key also at the place that the dot index has for it.
 //! Nothing depends on the hash table's order, and no reply depends on the order of the places.
@@ -27,20 +31,20 @@ use crate::protocol::model::cell::Field;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
-/// The most cells in the sorted-vector form, unless the key is still small enough to pack. With this many, a lookup by
-/// name takes six comparisons, and a lookup by dot is linear. It is small in tests, so that the property tests exercise
-/// both forms.
+/// The most cells of a small key, unless it still fits into a packed record (see `Cells::insert`). With 64 cells, a
+/// lookup by name takes six comparisons, and a lookup by dot is a linear scan. The limit is low in tests, so that the
+/// property tests exercise both forms.
 const FEW_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
 /// A large key is compacted when it has more than this many places per cell, because removals have left most places
 /// vacant.
 const PLACES_PER_CELL_MAX: usize = 4;
 
-/// The source of unique layout IDs. A layout is one assignment of cells to places, and its ID tells whether a
-/// `Bookmark` is still valid.
+/// The counter from which large keys take their layout IDs. A *layout* here is one assignment of a key's cells to
+/// places. A key gets a new ID whenever its cells move, so a `Bookmark` with another ID is no longer valid.
 static LAYOUTS: AtomicU64 = AtomicU64::new(0);
 
-/// The cells of one key that have a field.
+/// All cells of one key, except its whole-key cell.
 #[derive(Clone)]
 pub(super) struct Cells(Form);
 
@@ -75,7 +79,8 @@ struct Many {
 pub(super) struct CellPosition(usize);
 
 impl CellPosition {
-    /// Returns the place to record in the dot index.
+    /// Returns the place to record in the dot index. For a small key the number is meaningless there, and `find`
+    /// ignores it.
     #[inline]
     pub(super) fn place(self) -> u32 {
         self.0 as u32
@@ -271,7 +276,7 @@ impl Cells {
         many.orders.free_step() || many.list.free_step() || many.places.free_step()
     }
 
-    /// Returns the name and cell at `place`.
+    /// Returns the name and cell at `place`. In a small key, `place` is an index into the sorted vector.
     #[inline]
     pub(super) fn at_place(&self, place: u32) -> Option<(&[u8], &Cell)> {
         match &self.0 {
@@ -295,8 +300,9 @@ impl Cells {
         (by == Order::List && many.list.len() == elements) || many.orders.has(by)
     }
 
-    /// Iterates in order over the live list elements. `live_count` is their number, which shows whether there are
-    /// tombstones to skip. Returns `None` for a small key that has tombstones or other cells too.
+    /// Iterates in order over the live list elements. The caller passes their number as `live_count`. If it equals the
+    /// number of stored elements, there are no tombstones to skip, and no further order has to be built. Returns `None`
+    /// for a small key that also has tombstones or other cells.
     pub(super) fn elements(&self, live_count: usize) -> Option<Range<'_>> {
         let (order, places) = match &self.0 {
             Form::Few(few) => return (few.len() == live_count).then(|| Range::Few(few.iter())),
@@ -308,10 +314,12 @@ impl Cells {
         Some(Range::Many(order.range(Bound::Unbounded, Bound::Unbounded), places))
     }
 
-    /// Inserts a cell under a new name, and returns whether all cells have moved to new places.
+    /// Inserts a cell under a new name. Returns true if that has made the key large, so that all its cells have new
+    /// places.
     ///
-    /// `hasher` protects large keys against hash flooding. `may_pack` says that the key is still small enough for a
-    /// packed record (`record`). That needs the sorted-vector form, so the key keeps this form even above `FEW_MAX`.
+    /// `hasher` protects large keys against hash flooding. `may_pack` says that the key still fits into a *packed
+    /// record*, the compact encoding in `record`. Only the sorted vector can be packed, so the key then keeps that form
+    /// even above `FEW_MAX`.
     pub(super) fn insert(
         &mut self,
         field: Field,
@@ -493,7 +501,7 @@ impl Many {
     /// Removes and returns all cells. List elements come in order, which makes them cheap to insert again.
     fn take_all(&mut self) -> Vec<FieldAndCell> {
         let (list, count) = (std::mem::take(&mut self.list), self.places.len() as u32);
-        // The second pass over all places finds those of the list vacant, so it adds only the other cells.
+        // Visit the list's places first, and then all places. The list's are vacant by then, so no cell is taken twice.
         let places = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
         places
             .filter_map(|place| {

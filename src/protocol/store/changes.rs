@@ -1,11 +1,11 @@
 //! Lets a reader without the shard's lock check that it has read a consistent snapshot, much as a seqlock does.
 //!
 //! The writer keeps a *write count* that grows by two with each write, and is odd while a write of several cells is in
-//! progress. With each change, it stores in the key's partition of the map the write count at which that write will be
-//! complete (`Partition::changed_at`).
+//! progress. The store's map is divided into partitions, each with its own lock. When the writer changes a key, it
+//! stamps the key's partition with the count at which the current write will be complete (`Partition::changed_at`).
 //!
-//! A reader loads the write count first, and then reads. If no partition that it has read has a greater `changed_at`,
-//! it has seen exactly the writes up to that count.
+//! A reader loads the write count first, say 10, and then reads its keys. If none of their partitions has a
+//! `changed_at` above 10, the reader has seen exactly the writes that were complete at 10.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -55,7 +55,8 @@ impl Changes {
         }))
     }
 
-    /// Returns the current count. The map's locks keep a read ordered between two calls of this method.
+    /// Returns the current write count. A read of the map between two calls cannot be reordered around them, because it
+    /// takes a partition's lock.
     #[inline]
     pub(super) fn write_count(&self) -> u64 {
         self.write_count.load(Acquire)

@@ -1,11 +1,12 @@
 //! Expiry claims and their encoding.
 //!
-//! An expired key may be *purged*, that is, its cells dropped, only when no write can arrive from a node that still saw
-//! the key as live. To establish that, each member publishes a *claim* in a reserved key: a set of watermarks that
-//! advance, unless clocks are set back. They build on each other:
-//! 1. `clock_floor` and `held`: the member's clock has reached this time, and all members have these dots.
-//! 2. `purgeable`: the member has step 1 from all members, so all of them know that these keys have expired.
-//! 3. `agreed`: the member has step 2 from all members. Keys are purged once every member lists them here.
+//! To *purge* an expired key is to drop its cells. That is safe only when no write can arrive any more from a node that
+//! still saw the key as live, such as a delayed `PERSIST`. To establish that, each member publishes a *claim* in a
+//! reserved key. A claim consists of watermarks: times and version vectors that only advance, unless clocks are set
+//! back. It has three parts, and a member advances each part only after it has the previous one from all members:
+//! 1. `clock_floor` and `held`: "my clock has reached this time, and all members have these dots."
+//! 2. `purgeable`: "every member knows that these keys have expired."
+//! 3. `agreed`: "every member has declared these keys purgeable." A key is purged once all members list it here.
 //!
 //! `lifecycle::expiry` has the protocol.
 
@@ -18,8 +19,8 @@ use crate::msgpack;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 
-/// A set of expired keys that will get no more writes from a node that considers them live. A key is in the set if it
-/// meets both conditions.
+/// A set of expired keys that will get no more writes from a node that considers them live. It names no keys: a key is
+/// in the set if it meets the conditions of both fields.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Purgeable {
     /// The keys expire at or before this time.
@@ -39,7 +40,8 @@ pub(crate) struct ExpiryClaim {
     pub(crate) purgeable: Purgeable,
     /// The keys that all members have declared purgeable, as far as this member knows.
     pub(crate) agreed: Purgeable,
-    /// Whether the member is short of memory, and asks the others to claim `clock_floor` too.
+    /// Whether the member is short of memory. The others then shorten their `GRACE` for the keys that expire by
+    /// `clock_floor`, so that those are purged sooner.
     pub(crate) urgent: bool,
 }
 
@@ -75,7 +77,7 @@ impl ExpiryClaim {
         Some(Self { clock_floor: time(clock_floor), held, purgeable, agreed, urgent })
     }
 
-    /// Whether every watermark of this claim is at least as far as in `other`.
+    /// Whether every watermark of this claim has advanced at least as far as in `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.clock_floor >= other.clock_floor
             && self.held.covers_across_folds(&other.held)
@@ -106,8 +108,11 @@ impl Purgeable {
         self.until >= other.until && self.dots.covers_across_folds(&other.dots)
     }
 
-    /// Extends this set by `other`, unless the time of `other` is much earlier. That means that a clock was set back.
-    /// Combining this set's later time with the newer dots of `other` could then include keys that have not expired.
+    /// Extends this set by `other`, unless the time of `other` is more than twice `GRACE` earlier.
+    ///
+    /// Such a difference means that a clock was set back, say from 13:00 to 12:00. A key that was written since and
+    /// expires at 12:30 may have its dots in `other`. With this set's time of 13:00, it would count as purgeable before
+    /// it has expired.
     pub(crate) fn merge(&mut self, other: &Self) {
         if self.until.0.saturating_sub(other.until.0) > 2 * GRACE.as_millis() as u64 {
             return;

@@ -1,20 +1,27 @@
 //! Detects conflicts between two cells that both remain stored.
 //!
-//! A merge reports the cells that it drops. But a write that affects a whole key (`SET`, `DEL`, a TTL, the first write
-//! after an expiry, a value of another type) can change the meaning of a concurrent write to another cell without
-//! dropping it. Such a pair is a conflict too.
+//! Usually a conflict means that a merge drops one of two cells, and the merge reports that. But some writes affect a
+//! whole key: `SET`, `DEL`, a TTL, the first write after an expiry, or a value of another type. Such a write can change
+//! the meaning of a concurrent write to another cell without dropping it. For example, node A sets a TTL on a hash
+//! while node B adds a field. Both cells stay, but B's field will now expire. Such a pair is a conflict too.
 //!
-//! A cell does not record which other cells of its key its writer had seen, and cells arrive in any order. So a replica
-//! reports a pair only if it can prove that the writes were concurrent:
-//! - This replica wrote the cell with the higher stamp, and the other cell arrives only afterwards. For example, node A
-//!   sets a TTL while node B adds a hash field. If the TTL has the higher stamp, A reports the pair, and B does not.
-//! - One cell is a late write, which missed a switch to strong mode. The other was written in a later epoch, by a
-//!   cluster that still lacks the late write.
-//! - The cells are values of different types, and the one with the lower stamp arrives last. If the writer of the
-//!   higher stamp had seen that value, its command would have failed, as `SADD` does on a hash and `INCR` on a
-//!   non-numeric string.
+//! A cell does not record which other cells of its key its writer had seen, and cells arrive in any order. The writer
+//! of the lower stamp cannot have seen the higher one. The question is whether the writer of the higher stamp had seen
+//! the lower one. A replica reports a pair only if one of three rules proves that it had not:
 //!
-//! Limitation: a pair is missed if the node that wrote the higher stamp no longer holds the shard.
+//! 1. This replica wrote the cell with the higher stamp, and the other cell arrives only afterwards. If the TTL in the
+//!    example has the higher stamp, A reports the pair, and B does not.
+//! 2. One cell is a late write, which missed a switch to strong mode. The other was written in a later epoch, while the
+//!    cluster still lacked the late write.
+//! 3. The cells are values of different types, and the one with the lower stamp arrives last. If the writer of the
+//!    higher stamp had seen that value, its command would have failed, as `SADD` does on a hash and `INCR` on a
+//!    non-numeric string.
+//!
+//! Limitation: a pair is missed if the node that wrote the higher stamp no longer has a replica of the shard.
+//!
+//! A key's *whole-key cell* has the empty field, and stores a string or a delete. Its *elements* are the cells that
+//! make up any other value, such as a hash's fields. A cell's `Role` says what it is for, and it is *live* unless it is
+//! a tombstone. A cell's *causal context* (`seen`) lists dots that its writer had seen.
 
 use super::entry::{Entry, Fields};
 use super::version::Cell;
@@ -29,15 +36,16 @@ use crate::protocol::model::version::VersionVector;
 /// How many of its own origins a replica remembers. It gets a new origin with each start.
 const OWN_ORIGINS_MAX: usize = 16;
 
-/// The roles of the cells that hold a Redis value. `Count` is a counter's cell, and `Other` a stream's.
+/// The roles of the elements, one for each Redis type. `Count` is a counter's cell, and `Other` a stream's.
 pub(super) const VALUE_ROLES: [Role; 6] =
     [Role::Count, Role::Hash, Role::Set, Role::List, Role::Sorted, Role::Other];
 
 /// A replica's local evidence that writes were concurrent, beyond the causal contexts of the cells.
 #[derive(Default)]
 pub(super) struct LocalCausality {
-    /// For each of this replica's origins, the last dot that it wrote, provided that it has lost no data since. The
-    /// current origin comes last.
+    /// For each origin under which this replica has written, the last dot. The current origin comes last. A replica
+    /// that has lost data lists no earlier origins, because a cell that arrives as new may then be one that it had
+    /// seen.
     last_own_dots: Vec<Dot>,
     /// Whether the cells that are being merged are late writes.
     is_merging_late: bool,
@@ -47,8 +55,8 @@ pub(super) struct LocalCausality {
 pub(super) enum ConflictSearch {
     /// The search is complete, and has found this conflicting cell, if any.
     Done(Option<Loser>),
-    /// The key is too large to search, and only this replica's own writes could conflict. The caller must unlock the
-    /// key and then call `Store::find_own_conflict`.
+    /// The key is too large to search cell by cell. No late writes are involved, so the search can be limited to the
+    /// cells that this replica wrote (rule 1). The caller must unlock the key and then call `Store::find_own_conflict`.
     AmongOwn,
 }
 
@@ -59,7 +67,7 @@ impl LocalCausality {
     }
 
     /// Whether the writer of the `stored` cell had certainly not seen the `new` cell, which arrives only now. That is
-    /// so if this replica wrote `stored`, or if `new` is a late write from an earlier epoch.
+    /// so if this replica wrote `stored` (rule 1), or if `new` is a late write from an earlier epoch (rule 2).
     pub(super) fn has_missed(&self, stored: &Cell, new: &Cell) -> bool {
         self.wrote(stored.dot())
             || (self.is_merging_late && stored.stamp().epoch > new.stamp().epoch)
@@ -67,27 +75,28 @@ impl LocalCausality {
 }
 
 impl Indexes {
-    /// Returns the dots of this replica's late writes, which a write of a later epoch may not have seen.
+    /// Returns the dots of this replica's late writes, which a write of a later epoch may not have seen. They are in
+    /// `late` while the cluster still lacks them, and in `released_late` once this replica lets gossip spread them.
     pub(super) fn late_dots(&self) -> Option<&VersionVector> {
         self.late.as_ref().or(self.released_late.as_ref())
     }
 
-    /// Whether a new cell with this stamp could be proven concurrent with a stored cell. That takes a stored cell with
-    /// a greater stamp, or late writes that this replica withholds. A replica's own new write has the greatest stamp,
-    /// so it normally skips the search.
+    /// Whether it is worth searching for a conflict of a new cell with this stamp. Every rule needs either a stored
+    /// cell with a greater stamp, or late writes of this replica that the cluster still lacks. `newest` is the greatest
+    /// stamp merged so far. A replica's own new write has a greater one, so it normally skips the search.
     #[inline]
     pub(super) fn may_conflict(&self, stamp: Stamp) -> bool {
         Some(stamp) < self.newest || self.late.is_some()
     }
 
-    /// Whether two cells of one key are provably concurrent, by one of the first two rules in the module's
-    /// documentation.
+    /// Whether two cells of one key are provably concurrent, by rule 1 or 2 in the module's documentation.
     pub(super) fn are_concurrent(&self, stored: &Cell, new: &Cell) -> bool {
         let (stored_stamp, new_stamp) = (stored.stamp(), new.stamp());
-        // Whether the writer with the higher stamp is known to have missed the other cell.
+        // Whether the writer with the higher stamp is known not to have seen the other cell.
         let was_missed = if stored_stamp > new_stamp {
             self.causality.has_missed(stored, new)
         } else {
+            // Rule 2, at the replica that made the late write: `new` comes from a cluster that lacks `stored`.
             self.late.as_ref().is_some_and(|late| late.contains(stored.dot()))
         };
         was_missed
@@ -104,8 +113,9 @@ fn affects((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) 
         // The whole-key cell and the deadline affect all cells.
         _ if field.is_empty() => true,
         Role::Deadline => true,
-        // An end marker, which records an expiry, affects a cell whose writer did not know of that expiry. Writers that
-        // recreate the key concurrently do know of it, so they lose nothing.
+        // An end marker records that the key expired. It affects a cell only if that cell's writer did not know of the
+        // expiry. If nodes A and B both recreate the expired key, both know of it, so A's marker does not affect B's
+        // cells.
         Role::EndMarker => {
             other_role != Role::EndMarker
                 && other.seen().expired_until() < role::end_marker_deadline(field)
@@ -160,15 +170,16 @@ fn oldest_conflict<'a>(
     indexes: &Indexes,
 ) -> Option<Loser> {
     let (new_field, new_cell) = new;
-    // Returns the role of a live element. The whole-key cell and the deadline are not elements.
+    // Returns the role of a live element, which gives its Redis type, and `None` for any other cell.
     let type_of = |(field, cell): (&[u8], &Cell)| {
         Some(Role::of(field))
             .filter(|role| cell.is_live() && VALUE_ROLES.contains(role) && !field.is_empty())
     };
+    // Whether a stored element with this role belongs to another Redis type than the new cell.
     let differs_from_new_type = |role| {
         if new_field.is_empty() {
-            // A numeric string and counts are one type, a counter. The rule is not applied to a string and a stream
-            // (`Other`).
+            // The new cell is a string, or else a delete, which has no type. A numeric string and counts are of one
+            // type, because together they form a counter. Rule 3 is not applied to a string and a stream (`Other`).
             new_cell.content.value().is_some_and(|string| match role {
                 Role::Count => number::integer(string).is_none(),
                 _ => role != Role::Other,
@@ -177,7 +188,7 @@ fn oldest_conflict<'a>(
             type_of(new).is_some_and(|new_role| new_role != role)
         }
     };
-    // The third rule: another writer's value of another type, with a higher stamp, was here first.
+    // Rule 3: another writer's value of another type, with a higher stamp, was here first.
     let hides_new = |(field, cell): (&[u8], &Cell)| {
         cell.stamp() > new_cell.stamp()
             && cell.stamp().origin != new_cell.stamp().origin
@@ -191,8 +202,8 @@ fn oldest_conflict<'a>(
 }
 
 impl Store {
-    /// Records that this replica wrote the dots of `last.origin` up to `last`, and still holds everything that it had
-    /// seen then.
+    /// Records that this replica wrote the dots of `last.origin` up to `last`. Rule 1 relies on this, so call it only
+    /// if the replica still has everything that it had seen when it wrote them.
     pub(in crate::protocol) fn record_own_writes(&mut self, last: Dot) {
         let last_dots = &mut self.indexes.causality.last_own_dots;
         last_dots.retain(|dot| dot.origin != last.origin);
@@ -214,9 +225,12 @@ impl Store {
     /// Detects a conflict for a new element with `stamp` that has just lost its merge. Returns the stamp of the key's
     /// whole-key cell, if this replica wrote that cell and it supersedes the element.
     ///
-    /// This replica wrote its cell before the element arrived, so the two are concurrent. The causal context may not
-    /// show that: it lists only the last dot of each origin, and so appears to include the element if a later write of
-    /// the same origin arrived first. The conflict matters, because a `RENAME`, for example, has not moved the element.
+    /// For example, this replica renames a hash, which deletes the old key, and then node B's new field for that key
+    /// arrives. The rename has not moved the field, so the field is lost. The two writes are concurrent, because this
+    /// replica wrote its cell before the element arrived.
+    ///
+    /// The merge itself may miss that. A causal context lists only the last dot of each origin. If the element is B's
+    /// write 5, and B's write 6 to the key arrived before the rename, the context lists 6 and so appears to include 5.
     pub(in crate::protocol) fn own_replacement(
         &self,
         key: &Key,
@@ -232,9 +246,9 @@ impl Store {
         (own_stamp > stamp && own_stamp.origin != stamp.origin).then_some(own_stamp)
     }
 
-    /// Finishes a search that returned `ConflictSearch::AmongOwn`, for the new cell at `field` with `stamp`. It reads
-    /// either this replica's cells with greater stamps or all cells of the key, whichever are fewer, so that an
-    /// `EXPIRE` of a large key stays cheap.
+    /// Finishes a search that returned `ConflictSearch::AmongOwn`, for the new cell at `field` with `stamp`. By rule 1,
+    /// only the cells that this replica wrote with greater stamps matter. This reads either those cells, in all keys,
+    /// or all cells of this key, whichever are fewer. An `EXPIRE` of a large key therefore stays cheap.
     pub(super) fn find_own_conflict(&self, key: &Key, field: &[u8], stamp: Stamp) -> Option<Loser> {
         let own_dots = self.own_dots_above(key, stamp);
         let entry = self.map.get(key)?;
@@ -243,6 +257,8 @@ impl Store {
         let Some(own_dots) = own_dots else {
             return oldest_conflict(entry.cells(), new, &self.indexes);
         };
+        // Returns the cell with this dot if it belongs to `key`. The dot index gives the number of the cell's key
+        // (`slot`), and the cell's position in that key (`place`).
         let in_key = |dot| {
             let location =
                 self.indexes.index.location(dot).filter(|location| location.slot == entry.slot)?;
@@ -251,8 +267,8 @@ impl Store {
         oldest_conflict(own_dots.into_iter().filter_map(in_key), new, &self.indexes)
     }
 
-    /// Returns the dots of this replica's cells with stamps above `stamp`, in any key. Returns `None` if there are at
-    /// least as many as `key` has cells, because reading the key is then cheaper.
+    /// Returns the dots of the cells that this replica wrote with stamps above `stamp`, in any key. Returns `None` if
+    /// there are at least as many as `key` has cells, because reading the key is then cheaper.
     pub(super) fn own_dots_above(&self, key: &Key, stamp: Stamp) -> Option<Vec<Dot>> {
         let key_cells = self.map.get(key)?.view().field_count();
         // An origin's stamps rise with its sequence numbers, so walk back from its last dot.

@@ -1,15 +1,17 @@
-//! The TTL index: the keys that have a deadline, in order of expiry, and their share of the fingerprint.
+//! The TTL index: the keys that have a deadline, in order of expiry, and their contribution to the fingerprint.
 //!
-//! Each such key is listed once, so expired keys are found without a scan. Deadlines are grouped into *buckets* of
-//! `BUCKET_WIDTH`, and each bucket keeps the sum of the hashes of its keys' cells. A bucket that has expired at all
-//! members (see `Deadlines::set_watermark`) is excluded from the fingerprint, because one node may still store its keys
-//! while another has purged them.
+//! Each such key is listed once, so expired keys are found without a scan.
+//!
+//! Members purge expired keys at different times, so one may still store a key that another has purged. Their
+//! fingerprints must be equal nevertheless. Deadlines are therefore grouped into *buckets* of `BUCKET_WIDTH`, and each
+//! bucket keeps the sum of the hashes of its keys' cells. The *watermark* is the time up to which keys have expired at
+//! all members, and the buckets up to it are excluded from the fingerprint.
 //!
 //! A key is identified by its `Slot`, the number that the store has given it. That is neither a hash slot nor a log
 //! slot.
 //!
 //! Invariant: the index depends only on the stored cells. So does the excluded part of the fingerprint, because the
-//! members' expiry watermarks are cells too.
+//! members publish their expiry watermarks in cells too.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

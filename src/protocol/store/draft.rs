@@ -1,6 +1,7 @@
 //! A private copy of a small key, from which a transaction or script reads its own writes before they are committed.
 //!
-//! To *stage* a write is to apply it to this copy. A large key is too expensive to copy, and uses `loan` instead.
+//! To *stage* a write is to apply it to this copy. A large key is too expensive to copy, so its writes are made in
+//! place and undone later (see `loan`).
 
 use super::entry::Entry;
 use super::index::Slot;
@@ -18,7 +19,7 @@ use crate::protocol::model::time::WallTime;
 pub(in crate::protocol) struct Draft(Form);
 
 enum Form {
-    /// The packed record of a key with fields, and a scratch buffer for editing it.
+    /// A key with fields, packed into one byte string (see `record`), and a scratch buffer for editing it.
     Table(Vec<u8>, Packer),
     Unpacked(Entry),
 }
@@ -50,10 +51,12 @@ impl Draft {
             let (mut table, name) = (Editor::open(bytes, scratch), SplitField::of(&field));
             let (found, cell) = (table.record().search(&name), CellRef::staged(&content, origin));
             if !field.is_whole_key() && table.admits(found, &name, cell) {
+                // The copy is never merged with anything, so its cells need no causal context.
                 let empty_context = &Seen::default();
                 return table.put(found, &name, cell, [empty_context; 2]);
             }
-            // The write does not fit the packed form. The copy is in no store, so its slot does not matter.
+            // The write does not fit the packed form. `unpack` takes the key's number in the store, but this copy is in
+            // no store, so any number will do.
             self.0 = Form::Unpacked(table.record().unpack(Slot(0)));
         }
         if let Form::Unpacked(entry) = &mut self.0 {

@@ -1,31 +1,41 @@
-//! End markers: cells that record that a key has expired, and supersede (*cover*) its old cells.
+//! End markers: cells that record that a key has expired, and delete the cells that it had until then.
 //!
-//! The first write to an expired key includes an end marker, whose field holds the deadline at which the key expired.
-//! Several peers may recreate the key concurrently, and all their writes must survive. So a marker covers older cells,
-//! as a deletion of the whole key does, but spares writes that were made after the key was recreated. To tell them
-//! apart, each write carries the time up to which its writer knew of the key's expiries (`Seen::expired_until`).
+//! The first write to an expired key includes an end marker, whose field stores the deadline at which the key expired.
+//! Suppose that a hash with the field `old` expires. Then node A sets its field `a`, and node B concurrently sets `b`.
+//! Each also writes a marker. The result must have `a` and `b`, but not `old`. A deletion of the whole key would not do
+//! that: A's deletion would also remove `b`, if `b` had the lower stamp.
 //!
-//! A cell is *older* than a marker if its *start stamp* is below the marker's stamp. That is the cell's own stamp,
-//! except for a count, where it is the stamp of the first increment.
+//! So each write carries the time up to which its writer knew of the key's expiries (`Seen::expired_until`). A marker
+//! *covers* a cell, and so deletes it, only if both of these are true:
 //!
-//! Invariant: the surviving cells do not depend on the order of arrival. A cell may therefore be dropped only in favor
-//! of a cell that covers at least as much.
-//! - A marker covers everything that a marker with an earlier deadline and a lower stamp covers.
-//! - A whole-key deletion or string covers everything that a marker with a lower stamp covers, and more.
-//! - In cells with several writers (strings, hash fields, scores, deadlines) the greatest stamp wins, whether or not
-//!   its writer knew of the expiry. If a marker covers the winner, the winner becomes a tombstone, which still beats
-//!   older versions.
-//! - Cells with a single writer (counts, set adds, list elements) cover no other writer's cells, and are dropped. If a
-//!   dropped add had beaten a removal, a replica that receives the removal later may store it. That is harmless,
-//!   because nothing is left to remove.
+//! - The cell's writer did not know of the marker's expiry.
+//! - The cell's start stamp is below the marker's stamp. The start stamp is the cell's own stamp, except for a count,
+//!   where it is the stamp of the first increment.
 //!
-//! Replicas with the same dots must also have the same cells. So a cell that a marker has turned into a tombstone is
-//! sent together with that marker (`gossip::delta`), as long as the marker exists. Otherwise one replica could have the
-//! tombstone and another the original value, both without the marker. Their vectors would be equal and their
-//! fingerprints would differ, which looks like corruption.
+//! # Order of arrival
 //!
-//! Markers are collected like tombstones. They are no longer needed then, because all further writes have greater
-//! stamps.
+//! The surviving cells must not depend on the order in which cells arrive. So a cell that is dropped must leave
+//! something behind that beats every cell which it would have beaten, in case one arrives later:
+//!
+//! - A marker may be dropped for a marker with a later deadline and a greater stamp, which covers all that it covers.
+//! - A marker may be dropped for a string or a whole-key deletion with a greater stamp, which removes all cells with
+//!   lower start stamps.
+//! - Several nodes can write the same string, hash field, score or deadline. The greatest stamp wins, whether or not
+//!   its writer knew of the expiry. If a marker covers the winner, the winner is not dropped but becomes a tombstone.
+//!   It then still beats a version with a lower stamp that the marker does not cover.
+//! - A count, a set add or a list element has a single writer, and beats no other writer's value. So it is simply
+//!   dropped. A dropped set add may have replaced the tombstone of an earlier removal. A replica that receives that
+//!   tombstone afterwards may store it, which is harmless, because it hides nothing.
+//!
+//! # Sending and collecting markers
+//!
+//! Replicas with the same dots must also have the same cells. Suppose that a marker has turned a value into a tombstone
+//! at A, and A sent only the tombstone to B, while C has the original value. B and C would have equal vectors and
+//! different fingerprints, which looks like corruption. So as long as the marker exists, A sends it together with the
+//! tombstone (`gossip::delta`).
+//!
+//! A marker is collected like a tombstone, once it is causally stable. Every member has then seen it, so all further
+//! writes have greater stamps, and the marker would cover none of them.
 
 use std::ops::Bound;
 
@@ -39,8 +49,8 @@ use crate::protocol::model::role::{Role, role_of};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
-/// Whether an end marker with this deadline and stamp covers the cell `old`: the cell is older, and its writer did not
-/// know of this expiry.
+/// Whether an end marker with this deadline and stamp covers the cell `old`: the cell's writer did not know of this
+/// expiry, and its start stamp is below the marker's stamp.
 fn covers((deadline, stamp): (WallTime, Stamp), role: Role, field: &[u8], old: &Cell) -> bool {
     old.last_known_expiry(role, field) < deadline && old.start_stamp(role) < stamp
 }
@@ -55,6 +65,7 @@ impl Fields {
     pub(super) fn end_markers(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
         let (from, to) = Role::EndMarker.range();
         let range = || self.cells.range(Bound::Included(&from), Bound::Excluded(&to));
+        // `live` counts all end markers, although they have no value.
         let cells = (self.live(Role::EndMarker) > 0).then(range).unwrap_or_default();
         let markers = cells.filter(|(field, _)| Role::of(field) == Role::EndMarker);
         markers.map(|(field, cell)| (role::end_marker_deadline(field), field, cell))
@@ -66,6 +77,7 @@ impl Fields {
         let Some(mut cell) = self.cells.at_mut(position).map(|cell| cell.clone()) else { return };
         indexes.remove_cell(key, field, cell.as_cell_ref());
         cell.content = Content::Tombstone;
+        // The index maps each dot to the key's number (`slot`) and the cell's number within the key (`place`).
         indexes.add_cell(key, field, cell.as_cell_ref(), slot.location(position.place()));
         self.replace(field, position, cell);
     }
@@ -131,8 +143,10 @@ impl Entry {
         })
     }
 
-    /// Merges an end marker that no other cell covers. It competes with the stored version of its field, and if it
-    /// wins, drops or tombstones the cells that it covers.
+    /// Merges an end marker. The caller has checked that neither the whole-key cell nor another marker beats it.
+    ///
+    /// Another node may have written a marker for the same deadline, which has the same field. If the new marker wins
+    /// over that one, it drops the cells that it covers, or turns them into tombstones.
     pub(super) fn merge_end_marker(
         &mut self,
         field: &Field,
@@ -160,6 +174,7 @@ impl Entry {
             let covered = covers(marker, role, old_field, old);
             if covered && remains_as_tombstone(role) {
                 if old.is_live() {
+                    // Record a conflict if the marker's writer had not seen this value.
                     incoming.capture_if_concurrent(old_field, old);
                     to_tombstone.push(Field::new(old_field));
                 }
@@ -168,7 +183,8 @@ impl Entry {
             let is_dropped = covered || old_field == &**field;
             if is_dropped {
                 incoming.supersede(old_field, old);
-                // Two markers for the same expiry are equivalent, so they do not conflict.
+                // If `old` is a concurrent marker for the same expiry, `supersede` has just listed it as the loser of a
+                // conflict. The two markers mean the same, so take it off that list.
                 incoming.lost.pop_if(|loser| old_field == &**field && loser.dot == old.dot());
             }
             is_dropped

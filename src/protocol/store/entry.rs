@@ -1,13 +1,21 @@
-//! The unpacked form of a key, and the general merge of a new cell version into it.
+//! The unpacked form of a key, and the general merge of a new cell version into it. Most small keys are instead
+//! *packed* into one byte string (`record`).
 //!
-//! A new version competes with the stored version of its field, and with the cells that can supersede (*cover*) it: the
-//! whole-key cell, which holds a string or a delete, and the *end markers* that record past expiries. The whole-key
-//! cell covers a cell if its stamp is above that cell's *start stamp*. That is the cell's own stamp, except for a
-//! count, where it is the stamp of the first increment. An end marker also spares cells whose writers knew of the
-//! expiry (`ends`).
+//! A cell's *role* says what it is for, such as a hash field or the deadline. Its *name* is its field. A cell is *live*
+//! unless it is a tombstone. Its *place* is its position among the cells of a large key, which the store's dot index
+//! records.
 //!
-//! A cell's *role* says what it is for, such as a hash field or the deadline. A cell is *live* unless it is a
-//! tombstone. Its *place* is its position in a large key, which the store's dot index records.
+//! A new version of a cell can lose to three kinds of stored cells:
+//! - The stored version of the same field.
+//! - The *whole-key cell*, which has the empty field and stores a string or the key's deletion. It supersedes
+//!   (*covers*) every cell whose *start stamp* is below its own stamp. A cell's start stamp is simply its stamp, except
+//!   for a count, where it is the stamp of the first increment.
+//! - An *end marker*, which records that the key expired. It covers older cells in the same way, but only if their
+//!   writers did not know of that expiry (see `ends`).
+//!
+//! The winner *absorbs* the loser: it adds the loser's dot to its causal context. If the winner's writer had not seen
+//! the loser, the two are *concurrent*, which is a conflict. The merge then also *captures* both cells, from which
+//! `losses` may build a conflict record for the operator.
 //!
 //! Invariant: which of two competing cells survives depends only on those two cells. `model::role` lists the roles that
 //! have special rules.
@@ -37,22 +45,24 @@ pub(super) struct Entry {
     pub(super) fields: Option<Box<Fields>>,
 }
 
-/// The cells of a key that have a field, with the number of live cells in each role.
+/// All cells of a key except the whole-key cell, with totals over them.
 #[derive(Clone, Default)]
 pub(super) struct Fields {
     pub(super) cells: Cells,
+    /// The number of live cells of each role. End markers are tombstones, but are counted too.
     live: [u32; ROLES],
-    /// The number of live set adds beyond the first of each member. A member has one add per origin that added it.
+    /// A set member has one cell, an *add*, for each origin that added it. This counts the live adds beyond the first
+    /// of each member.
     duplicate_adds: u32,
     /// The bytes of all names and values.
     pub(super) bytes: usize,
-    /// The bit length of the largest size that any cell's name and value have had together. It never decreases.
+    /// No cell's name and value have ever had more than `1 << largest_cell_bits` bytes together. It never decreases.
     largest_cell_bits: u8,
 
-    /// Whether the store lists the key among those that a fold could shrink.
+    /// Whether the key is in the store's list of keys whose counts or set adds a fold could merge.
     pub(super) is_fold_candidate: bool,
-    /// The sum of the hashes of all live cells of the key, including the whole-key cell: the key's share of the
-    /// fingerprint. It is not maintained for reserved keys.
+    /// The sum of the hashes of all live cells of the key, including the whole-key cell. It is what the key adds to the
+    /// store's fingerprint. It is not maintained for reserved keys, which store the shard's own metadata.
     pub(super) hash_sum: Fingerprint,
 }
 
@@ -116,7 +126,7 @@ impl Fields {
         self.live(Role::Set) - self.duplicate_adds as usize
     }
 
-    /// Iterates over the live adds of the set member with this prefix.
+    /// Iterates over the live adds of one set member. `prefix` is the part that their names have in common.
     pub(super) fn adds<'a, 'p>(
         &'a self,
         prefix: &'p [u8],
@@ -137,8 +147,8 @@ impl Fields {
         }
         let live = &mut self.live[role.index()];
         *live = *live + u32::from(is_counted) - u32::from(was_counted);
-        // An add is a duplicate if its member has another live add. A removal can skip the search for one if no member
-        // has several adds.
+        // This add changes `duplicate_adds` only if its member has another live add. When an add is removed and the set
+        // has no duplicates, there is no other, so the search is skipped.
         if role == Role::Set && (is_counted || self.duplicate_adds > 0) {
             let mut adds = self.adds(role::set_prefix_of(field));
             let has_another = adds.any(|(other, _)| other != field);
@@ -150,7 +160,8 @@ impl Fields {
         }
     }
 
-    /// Inserts a cell under a new name, and returns whether all cells have moved to new places.
+    /// Inserts a cell under a new name. Returns whether that has moved the other cells, in which case their places in
+    /// the dot index are out of date (see `reindex`).
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
         let was_counted = false;
         self.update_counts(&field, was_counted, Self::is_counted(&field, &cell));
@@ -167,7 +178,8 @@ impl Fields {
 
     /// Frees memory after removals, and updates the dot index if cells have moved.
     pub(super) fn compact(&mut self, index: &mut Index) {
-        // Overstate the size, so that a key near the limit for packing does not change its form back and forth.
+        // `Cells::compact` may return to the form of a small key. Overstate the size, so that it does so only well
+        // below the limit. Otherwise a key near the limit would change its form back and forth.
         let (cells, bytes) = (self.cells.len() * 4 / 3, self.bytes * 2);
         if self.cells.compact(record::is_small_enough_to_pack(cells, bytes)) {
             self.reindex(index);
@@ -192,17 +204,17 @@ impl Fields {
         Some(old)
     }
 
-    /// Whether all cells can be dropped in one step, without hashing each: there are several, and `is_old` accepts all
-    /// their stamps.
+    /// Whether a delete may drop all cells at once, and subtract `hash_sum` from the fingerprint instead of hashing
+    /// each cell again. That requires more than two cells, and that `is_old` accepts the stamp of each.
     pub(super) fn can_drop_in_bulk(
         &self,
         key: &Key,
         indexes: &Indexes,
         is_old: impl Fn(Stamp) -> bool,
     ) -> bool {
-        // Checking stamps suffices for counts too, because a count's start stamp is never above its stamp. The bulk
-        // path needs the hash sum, which reserved keys do not keep. If `is_old` accepts even the store's newest stamp,
-        // no cell has to be read.
+        // - Reserved keys are excluded, because they have no hash sum.
+        // - If `is_old` accepts even the newest stamp in the store, no cell has to be read.
+        // - A count's start stamp needs no check of its own, because it is never above the count's stamp.
         self.cells.len() > 2
             && !key.is_reserved()
             && (indexes.newest.is_none_or(&is_old)
@@ -280,7 +292,8 @@ impl Entry {
             if !ends::remains_as_tombstone(role) {
                 return Merged::Lost { concurrent_with };
             }
-            // The covered cell must still beat older versions of its field, so merge it as a tombstone.
+            // The marker covers the new version, but that version must still beat older versions of its field. So merge
+            // it as a tombstone. If that is stored, the result is `Ended` instead of `Won`.
             if new.is_live() {
                 incoming.new.content = Content::Tombstone;
                 return match self.merge_field(field, incoming) {
@@ -363,7 +376,8 @@ impl Entry {
         if let Some(old) = &self.whole {
             incoming.supersede(field, old);
         }
-        // An end marker that remains may cover the new string, which is then stored as a tombstone.
+        // The new string has won, but an end marker may still cover it, if its writer did not know that the key had
+        // expired. It is then stored as a tombstone, and the result is `Ended`.
         let is_live = incoming.new.is_live();
         let covering_marker = self
             .covering_end_marker_mut(incoming.new.seen().expired_until(), stamp)
@@ -487,7 +501,8 @@ impl Entry {
     }
 }
 
-/// The state of one merge: the incoming version, and the concurrent versions that it has replaced so far (`lost`).
+/// The state of one merge. `new` is the incoming version. `lost` lists the stored versions that it has replaced so far
+/// although its writer had not seen them.
 pub(super) struct IncomingCell<'a> {
     pub(super) key: &'a Key,
     field: &'a [u8],
@@ -499,16 +514,16 @@ pub(super) struct IncomingCell<'a> {
 }
 
 impl IncomingCell<'_> {
-    /// Accounts for the new version replacing `old`: records any conflict, removes `old` from the indexes, and adds it
-    /// to the new version's causal context. The caller removes the cell itself.
+    /// Does the bookkeeping for the new version replacing `old`: records any conflict, removes `old` from the indexes,
+    /// and adds its dot to the new version's causal context. The caller removes the cell itself.
     pub(super) fn supersede(&mut self, field: &[u8], old: &Cell) {
         self.capture_if_concurrent(field, old);
         self.indexes.displace(self.key, field, old.as_cell_ref());
         self.new.absorb(old);
     }
 
-    /// Like `supersede` for all of `fields`, but without hashing their names and values, and without freeing a large
-    /// key's cells yet. `whole` is the key's whole-key cell, which stays.
+    /// Like `supersede` for all of `fields`, but faster: it hashes no names and values, and leaves a large key's cells
+    /// to be freed later. `whole` is the key's whole-key cell, which this does not supersede.
     fn supersede_all(&mut self, fields: Fields, whole: Option<&Cell>) {
         let Self { key, field, new, indexes, lost, .. } = self;
         let late = indexes.late_dots().cloned();
@@ -521,8 +536,8 @@ impl IncomingCell<'_> {
         });
     }
 
-    /// Ends a merge in which the stored cell `kept` prevails, and returns `merged`. If the two were concurrent, it
-    /// first captures them for a conflict record.
+    /// Ends a merge in which the new version has not won, and returns `merged`. `kept` is the field and the stored cell
+    /// that stays. If the two versions were concurrent, it first captures them for a conflict record.
     fn finish_as_loser(self, merged: Merged, kept: (&[u8], &Cell)) -> Merged {
         if matches!(merged, Merged::Lost { concurrent_with: Some(_) }) {
             self.indexes.losses.capture_replaced(self.key, kept, (self.field, &self.new));
@@ -532,11 +547,11 @@ impl IncomingCell<'_> {
 
     /// Reports a replaced version as the loser of a conflict, unless the new version's writer had seen it.
     pub(super) fn capture_if_concurrent(&mut self, field: &[u8], old: &Cell) {
-        // Skip sets. An add that replaces a concurrent removal does not undo it: the removal applied only to the adds
-        // that its writer had seen.
+        // Sets have no conflicts here. A removal applies only to the adds that its writer had seen, so it loses nothing
+        // when a concurrent add replaces it.
         if self.role != Role::Set {
-            // A writer can overwrite a list element only if it has seen it, because it needs the element's position. So
-            // it makes no difference whether that element was a late write.
+            // A writer counts as having seen all writes of earlier epochs, except the late ones (`late`). Lists need no
+            // such exception: to overwrite an element, a writer needs its position, and so must have seen it.
             let late = self.indexes.late_dots().filter(|_| self.role != Role::List);
             if let Some(loser) = self.new.concurrent_loser(old, late) {
                 self.lost.push(loser);

@@ -1,13 +1,18 @@
 //! Maintains the TTL index and the other per-key totals, and purges expired keys.
 //!
 //! Code that changes a key's cells first captures a `KeyStateBefore`, and calls `reindex_key` afterwards to update the
-//! indexes. Some fast paths update the few affected totals themselves. One of the totals is the key's *hash sum*, the
-//! sum of the hashes of its live cells. It is the key's share of the fingerprint, which is left out once the key has
-//! expired at all members.
+//! indexes. Some fast paths update the few affected totals themselves.
 //!
-//! To *purge* an expired key is to drop its cells without leaving tombstones. `lifecycle::expiry` decides when that is
-//! safe, from the watermarks that the members publish as *claims*. A *slot* here is the number that the store has given
-//! a key.
+//! One of the totals is the key's *hash sum*: the sum of the hashes of its live cells, which is the key's part of the
+//! fingerprint. The TTL index stores it too. Once a key has expired at all members, some may have purged it and others
+//! not, so the fingerprint that they compare leaves its hash sum out.
+//!
+//! To *purge* an expired key is to drop its cells without leaving tombstones. That is safe only when no member can
+//! still extend the key's TTL. So each member publishes a *claim* in a reserved key. It says which expired keys the
+//! member considers purgeable: those with a deadline up to some time, whose dots are all in some vector (`Purgeable`).
+//! That time is the member's expiry *watermark*. `lifecycle::expiry` has the protocol.
+//!
+//! A `Slot` is the number that the store has given a key.
 
 use super::claim::{CLAIMS_KEY, ExpiryClaim, Purgeable, is_claims_key};
 use super::deadlines::TtlEntry;
@@ -34,7 +39,8 @@ pub(super) struct KeyStateBefore {
     hash_sum: Option<Fingerprint>,
     /// The whole store's fingerprint.
     fingerprint: Fingerprint,
-    /// What the key contributes to the key counts that are kept while a flush is in progress.
+    /// While an asynchronous flush is in progress, the keys written after it are counted separately (`flushed`). This
+    /// is what the key adds to those counts.
     post_flush: Option<PostFlushKey>,
 }
 
@@ -44,8 +50,9 @@ impl KeyStateBefore {
         Self {
             is_live: view.is_live(),
             ttl_entry: view.ttl_entry(),
-            // A key with neither a stored sum nor a whole-key cell is new, so its sum is zero. It may also be a packed
-            // counter, for which the new sum is not stored anyway.
+            // A key with neither a stored sum nor a whole-key cell is normally new, so its sum is zero. The exception
+            // is a packed counter, which stores no sum. Zero is wrong for it, but harmless, because its new sum is not
+            // stored either.
             hash_sum: view.hash_sum().or_else(|| view.whole().is_none().then(Fingerprint::default)),
             fingerprint: indexes.fingerprint,
             post_flush: indexes.flush_marks.post_flush(view, slot),
@@ -76,7 +83,7 @@ impl View<'_> {
         })
     }
 
-    /// Returns the greatest stamp of the key's cells, if its deadline and all its dots are within `purgeable`.
+    /// Returns the greatest stamp of the key's cells, or `None` unless the key is in the set `purgeable`.
     fn purgeable(&self, purgeable: &Purgeable) -> Option<Stamp> {
         let is_purgeable = self.deadline()? <= purgeable.until.0 && self.is_within(&purgeable.dots);
         if is_purgeable { self.cells().map(|cell| cell.stamp()).max() } else { None }
@@ -116,7 +123,7 @@ impl Indexes {
         self.recount(&entry.view(), entry.slot, before);
     }
 
-    /// Like `reindex_key`, for a packed key.
+    /// Like `reindex_key`, for a small key that is packed into one byte string (`record`).
     #[inline]
     pub(super) fn reindex_packed_key(
         &mut self,
@@ -134,7 +141,8 @@ impl Indexes {
         }
     }
 
-    /// Lists the key for the next fold if that could merge some of its cells. Returns whether it did.
+    /// Adds the key to those that the next fold visits, if a fold could merge some of its cells. Returns whether it
+    /// did.
     #[inline]
     fn register_if_foldable(&mut self, view: &View<'_>, slot: Slot) -> bool {
         let is_foldable = view.is_foldable();
@@ -170,8 +178,9 @@ impl Indexes {
         self.deadlines.set_watermark(expiry_watermark);
     }
 
-    /// Returns the time up to which keys have expired at all members. A member's watermark is already a statement about
-    /// all members, so this is the greatest watermark and not the least.
+    /// Returns the time up to which keys have expired at all members. A member publishes a watermark only after it has
+    /// learned that the clocks of all members have reached that time. So one member's watermark suffices, and this is
+    /// the greatest and not the least.
     #[inline]
     pub(super) fn expiry_watermark(&self) -> WallTime {
         self.expiry_watermarks.values().max().copied().unwrap_or_default()
@@ -191,6 +200,7 @@ impl Store {
 
     /// Returns the number of keys that are visible at `now`.
     pub fn keys_shown(&self, now: WallTime) -> usize {
+        // During an asynchronous flush, `keys_live` still includes the flushed keys that are not deleted yet.
         if self.is_flushing() {
             Database::all().map(|database| self.keys_in(database, now)).map(|(keys, _)| keys).sum()
         } else {
@@ -231,7 +241,8 @@ impl Store {
         Some((WallTime(deadline), self.key_at(slot)?))
     }
 
-    /// Iterates in order over the (deadline, slot) pairs that start at `from` and expire by `until`.
+    /// Iterates over the TTL index in order of expiry, as (deadline, slot) pairs. It starts at the pair `from`, and
+    /// ends with the keys that expire at `until`.
     pub(in crate::protocol) fn expiring_from(
         &self,
         from: (u64, Slot),
@@ -261,7 +272,7 @@ impl Store {
         })
     }
 
-    /// Sets the keys that all members have declared purgeable.
+    /// Records which keys all members have declared purgeable.
     pub(in crate::protocol) fn set_agreed_purgeable(&mut self, agreed: Purgeable) {
         self.agreed = agreed;
     }
@@ -287,11 +298,13 @@ impl Store {
         self.map.get(key).is_some()
     }
 
-    /// Purges the key's cells with stamps up to `last`, and adds their dots to the list of displaced dots.
+    /// Purges the key's cells with stamps up to `last_stamp`. Their dots are added to `Indexes::displaced`, like those
+    /// of cells that a merge has replaced.
     pub(in crate::protocol) fn purge(&mut self, key: &Key, last: Stamp) {
         let mut entry = self.map.lock_unpacked(&mut self.slots, key);
         let before = KeyStateBefore::capture(&entry.view(), entry.slot, &self.indexes);
         let Entry { whole, fields, .. } = &mut *entry;
+        // If all of the key's fields go, drop them together, which saves hashing each. The loop below drops the rest.
         let all_fields = fields
             .take_if(|fields| fields.can_drop_in_bulk(key, &self.indexes, |stamp| stamp <= last));
         if let Some(all_fields) = all_fields {
@@ -306,7 +319,8 @@ impl Store {
         }
         self.indexes.reindex_key(&mut entry, before);
         drop(entry);
-        // The store caches the contents of two reserved keys, so rebuild the cache of the one that was purged.
+        // The store caches the contents of two reserved keys: the members' claims, and the marks of flushes in
+        // progress. If this is one of them, rebuild its cache.
         if is_claims_key(key) {
             self.indexes.expiry_watermarks.clear();
             for (.., cell) in self.cells_of(key) {

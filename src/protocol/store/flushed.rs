@@ -5,8 +5,9 @@
 //! than the mark is *hidden*: it is invisible and is not counted. The *sweep* (`lifecycle::sweep`) deletes those keys a
 //! few at a time, and then the mark.
 //!
-//! The store's own key counts include hidden keys. So each mark counts the keys that were written after it, for
-//! `DBSIZE` and the like. A *slot* here is the number that the store has given a key.
+//! The store's own key counts include hidden keys, so `DBSIZE` and the like cannot use them during a flush. Instead,
+//! this module counts the keys that were written after each mark. A *slot* here is the number that the store has given
+//! a key.
 //!
 //! The first write to a hidden key replaces all its cells, so any one cell shows whether a key is older than the mark.
 //! Marks do not outlast strong mode: a switch or a recovery deletes the remaining keys at once.
@@ -154,7 +155,8 @@ impl Store {
             }
             self.indexes.flush_marks.set(database, stamp);
             // A mark that comes from the log is newer than every key, so its totals start at zero. One from a snapshot
-            // or a full copy may arrive after newer keys, which must then be counted.
+            // or a full copy may arrive after newer keys, which must then be counted. `newest` is the greatest stamp
+            // that a client's cell has had.
             if stamp.is_some_and(|stamp| Some(stamp) <= self.indexes.newest) {
                 let entries =
                     (0..self.slots()).filter_map(|slot| self.map.get_by_slot(&self.slots, slot));

@@ -1,14 +1,19 @@
 //! Applies a fold to the stored cells.
 //!
-//! A counter has one cell, a *count*, for each origin that has incremented it, and a set member has one *add* for each
-//! origin that added it. That origin is the cell's *owner*. Every node start adds an origin, so these cells would pile
-//! up.
+//! A counter has one cell, a count, for each origin that has incremented it. A set member has one cell, an *add*, for
+//! each origin that added it. That origin is the cell's *owner*, and is part of its field. Every start of a node
+//! creates an origin, so these cells would pile up.
 //!
-//! A fold *drops* finished origins. Their counts and adds are merged, and their dots leave the causal contexts. Every
-//! replica has the same cells of those origins, so all replicas compute the same result. The fold *holds* the dots that
-//! all members had of the dropped origins, and its *cut* has those of the remaining origins. Its *marker* is the one
-//! dot that replaces the dropped origins in version vectors. A *slot* here is the number that the store has given a
-//! key.
+//! A fold drops the origins that nobody writes under any more (`lifecycle::folding` has the protocol). In the store it
+//! has three effects:
+//! - `merge_dropped` merges those origins' counts and adds. For example, their counts 2, 3 and 4 of one counter become
+//!   one count of 9. Every replica has the same cells of those origins, so all compute the same result.
+//! - `prune_seen` removes their dots from the cells' causal contexts.
+//! - `drop_obsolete_metadata` removes what the reserved keys still say about former members and earlier folds.
+//!
+//! A `Fold` records which dots all members had when it was made: `Fold::holds` tests those of the dropped origins, and
+//! `parameters.cut` has those of the other origins. Its *marker* is the one dot that replaces the dropped origins in
+//! version vectors. A slot here is the number that the store has given a key.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -38,8 +43,9 @@ impl Store {
         entry.unpacked().cells().filter_map(decode).find(|fold| fold.parameters.marker == marker)
     }
 
-    /// Returns all possible dots of each origin that has cells here but is missing from `vector`. For the replica's own
-    /// vector, these are the dropped origins.
+    /// Finds the origins that have cells here but are missing from `vector`, and returns a vector with every possible
+    /// dot of them. Given the replica's own vector, these are the dropped origins. Given an empty one, they are all
+    /// origins in the store.
     pub(in crate::protocol) fn folded_dots(&self, vector: &VersionVector) -> VersionVector {
         let mut dots = VersionVector::default();
         let origins = self.indexes.index.origins().filter(|it| vector.origin(*it).is_none());
@@ -75,8 +81,9 @@ impl Store {
         dots.filter_map(|dot| self.cell(dot).map(|(stamp, cell)| (stamp, dot, cell)))
     }
 
-    /// Merges the dropped origins' cells into one count per counter and one add per set member. Each change is passed
-    /// to `record` as a cell version, which the journal can replay over any earlier or later state.
+    /// Merges the dropped origins' cells into one count per counter and one add per set member. Each change is a new
+    /// version of a cell, and is passed to `record` for the journal. As with any version, replaying it over an earlier
+    /// or later state is safe.
     pub(in crate::protocol) fn merge_dropped(
         &mut self,
         fold: &Fold,
@@ -92,12 +99,13 @@ impl Store {
             for (stamp, dot, cell) in
                 mergeable_groups.into_iter().flat_map(|group| merge_group(group, fold))
             {
-                // Stamp the new version with the fold's floor, a Lamport counter above the old versions and below every
-                // future write.
+                // The fold's floor is a Lamport counter above the old versions and below every future write. With that
+                // stamp, the new version replaces the old one, and loses to any later write.
                 let stamp = Stamp { epoch: fold.parameters.epoch, lamport: fold.floor(), ..stamp };
                 record(stamp, dot.seq, &cell);
                 self.merge(stamp, dot.seq, cell);
-                // If the new version is a tombstone, no peer needs it, because each applies the fold itself.
+                // If the new version is a tombstone, collect it at once. No peer needs it, because each applies the
+                // fold itself.
                 self.collect(dot);
             }
             self.clear_displaced();
@@ -113,8 +121,12 @@ impl Store {
         self.indexes.losses.is_on = was_recording;
     }
 
-    /// Returns the groups of a key's cells that can each be merged into one cell. Cells whose writers knew of different
-    /// expiries stay apart, because an end marker may cover only some of them.
+    /// Returns the groups of a key's cells that can each be merged into one cell: the dropped origins' counts, or their
+    /// adds of one set member.
+    ///
+    /// A cell's context records up to which time its writer knew of the key's expiries. Cells that differ in this go
+    /// into separate groups. The cell that records an expiry (an end marker) supersedes only cells whose writers did
+    /// not know of that expiry, so it might delete one of them and spare the other.
     fn mergeable_groups(&self, key: &Key, fold: &Fold) -> Vec<Vec<Stamped>> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
         let entry = entry.unpacked();
@@ -122,7 +134,8 @@ impl Store {
         for (field, cell) in entry.cells() {
             let is_dropped = |owner| fold.drops(owner) && fold.drops(cell.dot().origin);
             if cell.is_live() && role::owner(key, field).is_some_and(is_dropped) {
-                // Without its origin, a field names the set member, or is the same for all counts.
+                // Group by the field without its owner. What remains names the set member, or is the same for all
+                // counts.
                 let group = (role::set_prefix_of(field), cell.seen().expired_until());
                 mergeable_groups.entry(group).or_default().push((field, cell));
             }
@@ -139,8 +152,9 @@ impl Store {
         mergeable.map(|group| group.into_iter().map(to_stamped).collect()).collect()
     }
 
-    /// Removes the roster entries and expiry claims of former members, and the records of earlier folds. These are the
-    /// cells of the three reserved keys that all members had at the time of the fold, unless it lists them as `kept`.
+    /// Removes the roster entries and expiry watermarks (`claim`) of former members, and the records of earlier folds.
+    /// They are stored under three reserved keys. A cell of those keys is obsolete if all members had it at the time of
+    /// the fold, unless the fold lists it as `kept`.
     pub(in crate::protocol) fn drop_obsolete_metadata(&mut self, fold: &Fold) {
         let is_obsolete = |dot: &Dot| {
             (fold.parameters.cut.contains(*dot) || fold.holds(*dot))
@@ -160,15 +174,17 @@ impl Store {
                 }
             }
         }
-        // Clear the cache of provenances, so that it keeps nothing of the dropped origins.
+        // Clear the cache of the origin data that cells share, so that it keeps nothing of the dropped origins.
         self.provenances = Provenances::default();
     }
 
-    /// Removes the dropped origins from the causal contexts of the live cells in `slots`.
+    /// Removes the dropped origins' dots from the causal contexts of the live cells in `slots`. A context has two
+    /// parts: `seen`, the versions that the cell's writer had seen, and `absorbed_dots`, further versions that the cell
+    /// has beaten at this replica.
     ///
-    /// A cell that is newer than the fold keeps them until the next fold. Some member may not have received that cell
-    /// yet, and still store the version that it replaced. If the context no longer listed that version, the member
-    /// would report a conflict when the cell arrives.
+    /// A cell that is newer than the fold keeps those dots until the next fold. Some member may not have received that
+    /// cell yet, and still store the version that it replaced. If the context no longer listed that version, the member
+    /// would take the two for concurrent writes, and report a conflict.
     pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
         for slot in slots {
             let may_have_context = |guard: &Guard<'_>| match guard.view() {
@@ -183,12 +199,13 @@ impl Store {
                 .cells()
                 .filter(|(_, cell)| cell.is_live() && predates_fold(cell.dot()))
                 .filter_map(|(field, cell)| {
-                    // Which version of a set add wins depends on its owner's dot in the context, so that dot must stay.
+                    // Of two versions of a set add, the one that has seen the owner's later write wins. The owner's dot
+                    // must therefore stay, even if the owner is dropped.
                     let owner = role::owner(&key, field);
                     let is_dropped = |origin: Origin| Some(origin) != owner && fold.drops(origin);
                     let (seen, absorbed_dots) =
                         (cell.seen().without(is_dropped), cell.absorbed_dots().without(is_dropped));
-                    // Skip the cell if neither part of its context has changed.
+                    // `without` returns `None` if it has nothing to remove. Skip the cell if that is so for both parts.
                     seen.as_ref().or(absorbed_dots.as_ref())?;
                     let seen = seen.unwrap_or_else(|| cell.seen().clone());
                     let mut new =
@@ -254,7 +271,8 @@ fn merge_group(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
         let Ok(sum) = i64::try_from(sum) else { return Vec::new() };
         let last_increment =
             counts.map(|(stamp, cell)| role::last_increment_stamp(&cell.content, stamp)).max();
-        // From wire level 24 on, a merged count stores the stamp of its last increment. Below that, `level` is `None`.
+        // From wire level 24 on, a merged count stores the stamp of its last increment. Below that, the fold's `level`
+        // is `None`, and no stamp is stored.
         latest.content = role::merged_count(sum, fold.parameters.level.and(last_increment));
     }
     group.iter_mut().for_each(|(.., cell)| cell.content = Content::Tombstone);

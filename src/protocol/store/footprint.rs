@@ -1,8 +1,11 @@
-//! An estimate of the memory that keys take, for `--max-memory` and the backlog.
+//! Estimates the memory that keys take, for `--max-memory` and the backlog. The functions return bytes.
 //!
-//! The figures are measured resident bytes on x86-64 with mimalloc, indexes included. They depend on the key's form: a
-//! small key is *packed* into one record, and any other is *unpacked*. A key's memory is its `content`, the names and
-//! values of its live cells, plus its `structure`. Tombstones are counted separately.
+//! The constants are measured resident bytes on x86-64 with mimalloc, indexes included. They depend on how the key is
+//! stored. A small key is *packed* into one byte string, a `Record`. Any other key is *unpacked*, and an unpacked key
+//! with many fields is *large*.
+//!
+//! A key's memory has two parts. Its `content` is the field names and values of its live cells. Its `structure` is the
+//! rest: the key's name and the store's overhead. Tombstones are counted separately.
 
 use super::record::Record;
 use super::version::CellRef;
@@ -14,8 +17,8 @@ const PACKED_KEY: usize = 54;
 const PACKED_FIELD: usize = 14;
 /// The extra overhead of a packed key that has fields.
 const PACKED_FIELDS_EXTRA: usize = 28;
-/// The bytes that a packed counter cell, set member or list element saves, because the record omits the origin from its
-/// name.
+/// The fields of counts, set members and list elements contain an origin. A packed key omits it from each field name,
+/// so each such cell takes this much less.
 const OWNER_SAVING: usize = 12;
 
 /// The overhead of an unpacked key, and of each of its fields.
@@ -38,12 +41,14 @@ const DEADLINE: usize = 48;
 /// The overhead of a tombstone, beyond its key and field.
 const TOMBSTONE: usize = 88;
 
-/// The approximate size of one origin's cell in a counter or a set member, which is what a fold frees by merging it.
+/// The approximate size of one origin's cell in a counter or a set member. A fold frees this much for each cell that it
+/// merges into another.
 pub(super) const PER_ORIGIN_CELL: usize = 112;
 
-/// The minimum size of a key with a deadline.
+/// The minimum size of a key with a TTL.
 pub(super) const EXPIRING_KEY_MIN: usize = PACKED_KEY + PACKED_FIELD + DEADLINE;
 
+/// Returns the memory that one tombstone takes.
 pub(super) fn tombstone(key: &[u8], field: &[u8]) -> usize {
     TOMBSTONE + key.len() + field.len()
 }
@@ -83,7 +88,8 @@ pub(super) fn structure(view: &View<'_>) -> usize {
 /// Like `structure`, for a packed key.
 #[inline(always)]
 pub(super) fn packed(record: &Record<'_>) -> usize {
-    // The *controls* are the cells that apply to the whole key. The one with `Role::Other` holds the string.
+    // A record's *control* cells apply to the whole key, such as its deadline. The one with `Role::Other` stores the
+    // string. All other cells are *elements*, such as a hash's fields.
     let has_live_control = |role| record.control(role).is_some_and(|it| it.value.is_some());
     let (elements, deadlines) =
         (usize::from(record.header.live), usize::from(has_live_control(Role::Deadline)));

@@ -3,19 +3,19 @@
 //! If concurrent writes leave values of several types in a key, reads show only one type, and the others are *hidden*.
 //! Each hidden value needs a conflict record.
 //!
-//! The search in `concurrent` finds one pair of cells per conflict. That is enough to count the conflict, but not to
-//! record every lost value: one type hides all elements of another, and a cell that wins its own merge may be hidden by
-//! a different cell. So every merge also lists the cells that it may have hidden, as *candidates*. After the shard has
-//! processed its input, one read of the key decides which candidates are hidden. Only keys that hold several types pay
-//! for this.
+//! The module `concurrent` finds one pair of cells per conflict. That is enough to count the conflict, but not to
+//! record every lost value. A set, for example, hides all fields of a hash at once. And a cell can win against the
+//! previous version of its own field, and still be hidden by a cell of another field. So every merge also lists the
+//! cells that it may have hidden, as *candidates*. After the shard has processed its input, it reads each such key
+//! once, to find out which candidates really are hidden. Keys that have only one type never get candidates.
 //!
-//! Suppose that node A writes a hash and node B a set to one key, and that the set has the higher stamp. At B the hash
-//! is hidden when it arrives, so it becomes a candidate, and B records it. At A the hash is hidden later, when the set
-//! arrives. A need not search for the hash's cells, because B has the records.
+//! Suppose that node A writes a hash and node B a set to one key, and that the set has the higher stamp. When the hash
+//! arrives at B, its cells become candidates, and B records them as lost. When the set arrives at A, it hides the hash
+//! there too. But A does not search the key for the hash's cells, because it is enough that B has the records.
 //!
-//! A removal can also change the visible type, by removing its newest cell. Then all values of the type that was
-//! visible become candidates. Limitation: this is skipped in keys with many cells, where every removal would have to
-//! read the whole key.
+//! A removal such as `SREM` can also change the visible type, if it removes that type's newest cell. All values of the
+//! type that was visible then become candidates. Limitation: this is skipped in keys with many cells, where every
+//! removal would have to read the whole key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ const CHEAP_READ_CELLS_MAX: usize = 64;
 /// The time at which to read a key so that its TTL has no effect.
 const BEFORE_ANY_EXPIRY: WallTime = WallTime(0);
 
-/// The cells that the present input may have hidden, by key.
+/// The cells that may have become hidden during the shard's current input, by key.
 #[derive(Default)]
 pub(super) struct Candidates(BTreeMap<Key, Vec<Candidate>>);
 
@@ -76,8 +76,9 @@ impl Candidates {
 }
 
 impl Entry {
-    /// Whether the key holds values of another type than the cell at `field`. A string that arrives beside a counter's
-    /// cells counts as another type here. The later read checks whether it is a number, which makes them one type.
+    /// Whether the key stores values of another type than the cell at `field`. An empty `field` is the cell of a
+    /// string. Any string counts here as another type than a counter's counts. If the string is a number, both belong
+    /// to one counter, but only the later read of the key checks that.
     #[inline]
     pub(super) fn has_other_type(&self, field: &[u8]) -> bool {
         let Some(fields) = &self.fields else { return false };
@@ -102,14 +103,14 @@ impl Entry {
 }
 
 impl Store {
-    /// Whether a record's loser may become visible again, so that the caller should wait for the rest of the delta
-    /// before it keeps the record. That is so if the loser is still stored, though hidden, in a key with few cells.
+    /// Whether the record's loser may still become visible, because it is only hidden and the rest of a delta may
+    /// remove what hides it. The caller should then delay the record. Always false for a key with many cells.
     pub(crate) fn may_uncover(&self, record: &Record) -> bool {
         self.stamp(record.loser.dot()).is_some() && self.is_cheap_to_read(&record.key)
     }
 
-    /// Drains the candidates, and returns conflict records for those that are hidden and not already `recorded`. Also
-    /// returns how many records were skipped because of the limit per key.
+    /// Drains the candidates, and returns conflict records for those that are hidden, except for the dots in
+    /// `recorded`. Also returns how many records were skipped because their key has more than `RECORDS_PER_KEY`.
     pub(super) fn take_hidden(&mut self, recorded: &BTreeSet<Dot>) -> (Vec<Record>, u64) {
         let (mut records, mut skipped) = (Vec::new(), 0);
         for (key, mut candidates) in std::mem::take(&mut self.indexes.losses.hidden.0) {
@@ -133,15 +134,19 @@ impl Store {
         self.map.get(key).is_none_or(|it| it.view().field_count() <= CHEAP_READ_CELLS_MAX)
     }
 
-    /// Whether this replica must read a key with many cells to check its candidates. It must if a candidate is from an
-    /// earlier epoch, as a late write is, or if this replica has itself written another type with a greater stamp than
-    /// a candidate. So ordinary writes of the visible type cause no read, even while the key still has hidden values.
+    /// Whether this replica must check the candidates of a key with many cells, although that read is expensive. It
+    /// must in two cases:
+    /// - A candidate is from an earlier epoch than the store's newest cell, as a late write is.
+    /// - This replica has itself written another type to the key, with a greater stamp than a candidate. It may then be
+    ///   the node that has to make the records, like B in the module docs.
+    ///
+    /// So ordinary writes of the visible type cause no read, even while the key still has hidden values.
     fn must_read(&self, key: &Key, candidates: &[Candidate]) -> bool {
         let Some(lowest) = candidates.iter().map(|it| it.stamp).min() else { return false };
         if self.indexes.newest.is_some_and(|it| it.epoch > lowest.epoch) {
             return true;
         }
-        // `None` stands for the whole-key cell.
+        // A field's `Role` tells its type. `None` stands for the cell of a string, which has the empty field.
         let role_of = |field: &[u8]| (!field.is_empty()).then(|| Role::of(field));
         let candidate_roles = BTreeSet::from_iter(candidates.iter().map(|it| role_of(&it.field)));
         // If there are too many own writes to check, reading the key is cheaper.

@@ -1,12 +1,18 @@
-//! The fast path of a merge: updates a key in place if the new cell wins, conflicts with nothing and covers no other
-//! cell.
+//! The fast path of a merge: updates a key in place if the new cell wins, conflicts with nothing and removes no cell of
+//! another field.
 //!
 //! Nearly all merges are of this kind. The result equals that of the general merge in `entry`, which has to unpack the
 //! key. Each merge function here returns false, and changes nothing, if the general merge is needed.
 //!
-//! There are three cases: a small string, a cell of a small key that is packed into a *table* (`record`), and a new
-//! value for a cell of a large key. A version is *plain* if it has a value and an empty causal context, as it has when
-//! only one origin writes the cell.
+//! A small key is packed into one byte string, its `Record`. A large key is an unpacked `Entry`. There are three cases:
+//!
+//! - A plain value for a small string. A value is *plain* if its causal context is empty, as it is when only one origin
+//!   writes the cell.
+//! - A cell of a packed key with fields, such as a small hash. An `Editor` changes the record in place.
+//! - A plain value for an existing field of a large key.
+//!
+//! Each case also updates the store's indexes and totals. The index of dots stores a cell's `location`: the number of
+//! its key (`slot`) and, in a large key, the cell's number within the key (`place`). For a packed key that is 0.
 
 use super::entry::Entry;
 use super::expiring::KeyStateBefore;
@@ -22,8 +28,12 @@ use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
 impl Indexes {
-    /// Merges a cell of a client's key. A cell from a snapshot may bring `absorbed_dots` for its causal context.
-    /// `is_last` is false if another cell of the same key follows at once.
+    /// Merges a cell of a client's key, which the caller has `locked`. An empty `field` means the whole-key cell, here
+    /// a string.
+    ///
+    /// `absorbed_dots` are added to the cell's causal context. They are empty unless the cell comes from a snapshot,
+    /// which records the versions that the cell had beaten. `is_last` is false if another cell of the same key follows
+    /// at once.
     #[inline]
     pub(super) fn merge_in_place(
         &mut self,
@@ -73,8 +83,8 @@ impl Indexes {
         true
     }
 
-    /// Updates the indexes for a live value that replaces another. Returns the change of the fingerprint, which the
-    /// caller adds to the key's hash sum.
+    /// Updates the indexes for a live value that replaces another. Returns the change of the fingerprint. The caller
+    /// adds it to the key's hash sum, which is the key's part of the fingerprint.
     #[inline]
     fn account_overwrite(
         &mut self,
@@ -91,12 +101,13 @@ impl Indexes {
         self.displaced.push(old.dot());
         self.index.remove(old.dot());
         self.index.insert(new.dot(), location);
-        // Like every write, free a little of any deleted large key.
+        // The cells of deleted large keys are freed gradually. Every write frees a few, and so does this one.
         self.free_garbage(1);
         change
     }
 
-    /// Merges an element or the deadline of a packed key.
+    /// Merges a cell into a packed key with fields. The cell is either a part of the value, such as a hash field, or
+    /// the key's deadline.
     #[inline]
     fn merge_packed(
         &mut self,
@@ -109,6 +120,7 @@ impl Indexes {
         table.prepare_for(name.role);
         let record = table.record();
         let found = record.search(&name);
+        // `admits` checks that the key stays small enough to be packed, and keeps a single type.
         if !table.admits(found, &name, cell) || !self.is_conflict_free(&record, name.role, new) {
             return false;
         }
@@ -123,8 +135,8 @@ impl Indexes {
         match old.map(|item| (item, item.as_cell_ref())) {
             None => self.add_cell(key, field, cell, slot.location(0)),
             Some((item, old)) => {
-                // Unless a writer overwrites its own plain value, the two versions must be compared in full, and the
-                // new one inherits the old one's causal context.
+                // If a writer overwrites its own plain value, the new one simply wins. In any other case, compare the
+                // two versions in full. The new one then inherits the old one's causal context.
                 if item.has_context() || old.value.is_none() || !old.precedes(cell) {
                     merged_cell = self.successor(&item.unpack(None), new, field);
                     let Some(merged_cell) = &mut merged_cell else { return false };
@@ -148,13 +160,16 @@ impl Indexes {
         true
     }
 
-    /// Whether no cell of another field can cover `new` or conflict with it. Only *control* cells, which apply to the
-    /// whole key, affect other fields: the whole-key cell, the deadline and the end markers of expiries. So no control
-    /// may be newer than `new`, and if `new` is the deadline, no cell at all may be newer.
+    /// Whether `new` can be merged without regard to the key's other fields. Only the cells that apply to the whole key
+    /// can delete a cell of another field or conflict with it: the whole-key cell, the deadline and the end markers of
+    /// expiries. `Record` calls these its controls. So none of them may have a greater stamp than `new`. If `new` is
+    /// itself the deadline, no cell at all may have a greater stamp.
     ///
-    /// A new end marker always takes the general merge, and so does any cell while this replica withholds late writes.
+    /// A new end marker always takes the general merge. So does any cell while this replica has late writes that the
+    /// cluster lacks, because other writers have not seen those, whatever their stamps.
     #[inline]
     fn is_conflict_free(&self, record: &Record<'_>, role: Role, new: &NewCell) -> bool {
+        // For these cells, `stem` is the whole field name.
         let is_older = |control: PackedCell<'_>| match Role::of(control.stem) {
             Role::Deadline => control.as_cell_ref().stamp <= new.stamp,
             // For a count, `floor` is the stamp of its first increment. For other cells it is their own stamp.
@@ -170,8 +185,8 @@ impl Indexes {
             && (role != Role::Deadline || is_newest())
     }
 
-    /// Returns the cell to store, if `new` wins over `old` and its writer had seen `old`. Its causal context then
-    /// includes that of `old`.
+    /// Returns the cell to store, whose causal context includes that of `old`. Returns `None` unless `new` wins over
+    /// `old` and its writer had seen `old`, so that there is no conflict to record.
     fn successor(&self, old: &Cell, new: &NewCell, field: &[u8]) -> Option<Cell> {
         let mut new = Cell::new(new.stamp, new.seq, new.content.clone(), new.seen.clone());
         let wins = old.stamp() != new.stamp() && !old.wins_over(&new, Role::of(field), field);
@@ -184,10 +199,12 @@ impl Indexes {
     /// Merges a plain value into a large key, if it overwrites a plain value of the same origin.
     #[inline]
     fn overwrite_in_large_key(&mut self, entry: &mut Entry, field: &[u8], new: &NewCell) -> bool {
-        // A concurrent value of another type may hide the new one, which needs a conflict record.
+        // If the key also has a value of another type, a concurrent write may hide the new value. The general merge
+        // records that as a conflict.
         let may_be_hidden = self.may_conflict(new.stamp) && entry.has_other_type(field);
         let Entry { key, slot, whole, fields: Some(fields) } = entry else { return false };
         let role = Role::of(field);
+        // The key must have no TTL and no end marker, and must not have been deleted or replaced after `new`.
         let is_simple_overwrite = matches!(role, Role::Hash | Role::Set | Role::Sorted)
             && fields.cells.is_large()
             && fields.live(Role::Deadline) + fields.live(Role::EndMarker) == 0
@@ -198,6 +215,8 @@ impl Indexes {
             return false;
         };
         let old = fields.cells.at_place(position.place()).map(|(_, old)| old);
+        // A cell's provenance is its origin, epoch and causal context. If `new` can reuse that of `old`, both are plain
+        // values of one writer, and `new` is the later one.
         let Some(old) = old.filter(|old| old.is_live() && old.can_share_provenance_with(new))
         else {
             return false;
@@ -220,8 +239,9 @@ impl Indexes {
         true
     }
 
-    /// Collects the tombstone at `dot` in a packed key. Returns false, and changes nothing, unless it is an element's
-    /// tombstone and at least two cells remain, so that the key still has a field.
+    /// Collects the tombstone at `dot` in a packed key. Returns false, and changes nothing, if it is the tombstone of a
+    /// cell that applies to the whole key, or if fewer than two cells would remain. A single remaining cell might be
+    /// the whole-key cell, and a key without fields is packed in another form.
     pub(super) fn collect_packed(&mut self, table: &mut Editor<'_>, key: &Key, dot: Dot) -> bool {
         let record = table.record();
         let index = record.position(dot).expect("the index names only cells that are kept");

@@ -1,18 +1,22 @@
-//! The dot index: an ordered map from each stored cell's dot to its *location*. A location is the *slot* of the cell's
-//! key, a number that the store gives each key, and the cell's *place*, its position within a large key. In a small key
-//! the place is ignored, and is usually 0.
+//! The dot index: an ordered map from each stored cell's dot to its *location*. A location has two numbers. The *slot*
+//! identifies the cell's key: the store gives each key such a number. The *place* is the cell's position within a key
+//! that has many cells (a *large* key). In a small key the place is ignored, and is usually 0.
 //!
-//! A merge removes one dot and inserts another, usually at the end, and a delta iterates over a range of dots. So each
-//! origin's sequence numbers are divided into blocks of [`BLOCK`]. A block has two bits per number, plus 4 or 8 bytes
-//! for the location of each stored cell. Empty blocks are dropped, so the index's size depends on the stored cells and
-//! not on how often they were overwritten. A tree of single dots takes five times the memory and twice the time.
+//! A merge removes one dot and inserts another, usually at the end, and a delta iterates over a range of dots. To make
+//! both cheap, each origin's sequence numbers are divided into blocks of [`BLOCK`]. A block has two bits per number,
+//! plus 4 or 8 bytes for the location of each stored cell. Empty blocks are dropped, so the index's size depends on the
+//! stored cells and not on how often they were overwritten. A tree of single dots takes five times the memory and twice
+//! the time.
 //!
-//! New keys get consecutive slots, and new cells of a large key get consecutive places. A block that holds only such a
-//! sequence stores one `Progression` instead of its locations. In other blocks, consecutive cells of one small key
-//! share a location.
+//! A block has its locations in one of two forms:
+//! - As a formula, a `Progression`. New keys get consecutive slots, and new cells of a large key get consecutive
+//!   places. If numbers 3, 4 and 5 are in slots 70, 71 and 72, the block only stores that number 3 is in slot 70.
+//! - As a list, from the first location that does not fit the formula. Consecutive numbers with the same location, such
+//!   as the cells of one small key, use one entry of the list. If numbers 3 and 4 are in slot 70 and number 5 is in
+//!   slot 9, the list is `[70, 9]`, and a bitmap says that its entries start at numbers 3 and 5.
 //!
-//! Removal is lazy: a block keeps unused locations until they make up half of its list. The dots of overwritten keys
-//! are scattered over the index, and shifting the list on each removal took a tenth of a merge's time.
+//! Removing a dot only clears its bit. Unused entries stay in the list until they make up half of it. The dots of
+//! overwritten keys are scattered over the index, and shifting a list on each removal took a tenth of a merge's time.
 
 use std::collections::BTreeSet;
 use std::hint::black_box;
@@ -69,9 +73,11 @@ type BlockId = (Origin, u64);
 struct Block {
     /// Bit `n % WORD` of word `n / WORD` is set if the cell with number `n` of the block is stored.
     occupied: Bits,
-    /// A bitmap of the numbers at which an entry of `locations` starts. The entry applies up to the next set bit.
+    /// A bitmap of the numbers at which an entry of `locations` starts. That entry gives the location of all stored
+    /// numbers from there to just before the next set bit.
     location_starts: Bits,
-    /// One location for each set bit of `location_starts`, in order. Both are empty while `progression` gives all locations.
+    /// One entry for each set bit of `location_starts`, in order. The list and that bitmap are empty while
+    /// `progression` gives all locations.
     locations: CellLocations,
     /// Gives the locations while `locations` is empty.
     progression: Progression,
@@ -84,7 +90,7 @@ struct Block {
 struct Progression {
     /// One number within the block and its location, from which the others are computed.
     anchor: (u32, CellLocation),
-    /// Whether the place goes up, rather than the slot.
+    /// Whether the locations are the cells of one key, so that the place increases. Otherwise the slot does.
     is_one_key: bool,
 }
 
@@ -131,7 +137,8 @@ impl Block {
         ((within / WORD) as usize, 1 << (within % WORD))
     }
 
-    /// Counts the stored locations that start at or before `seq`.
+    /// Counts the entries of `locations` that start at or before `seq`. The last of them applies to `seq`, and
+    /// `locations.last_of_first(count)` returns it.
     fn locations_up_to(&self, seq: u64) -> usize {
         let (word, bit) = Self::bit(seq);
         let before: u32 = self.location_starts[..word].iter().map(|word| word.count_ones()).sum();
@@ -159,7 +166,7 @@ impl Block {
             if !is_after_all_others {
                 self.insert_within(seq, location);
             } else if self.locations.last_of_first(self.locations.len()) != Some(location) {
-                // The number cannot share the last entry, so it starts a new one.
+                // The location differs from the list's last entry, so the number starts a new entry.
                 self.locations.insert(self.locations.len(), location);
                 self.location_starts[word] |= bit;
             }
@@ -168,15 +175,15 @@ impl Block {
         self.occupied[word] |= bit;
     }
 
-    /// Sets the location of a number in the middle of the block, and preserves the locations of later numbers.
+    /// Sets the location of a number in the middle of the block's list, and preserves the locations of later numbers.
     fn insert_within(&mut self, seq: u64, location: CellLocation) {
         let entries_so_far = self.locations_up_to(seq);
         let current = self.locations.last_of_first(entries_so_far);
         if current == Some(location) {
             return;
         }
-        // If the next stored number shares the current entry, give it a copy of that entry first. Then insert the new
-        // entry before the copy.
+        // Suppose that an entry A starts at number 3 and also applies to number 6. If B simply started at number 5,
+        // number 6 would get B too. So first insert a copy of A that starts at 6, and then B before that copy.
         let next_sharer =
             self.next(seq % BLOCK + 1).filter(|next| self.locations_up_to(*next) == entries_so_far);
         for (seq, location) in next_sharer.zip(current).into_iter().chain([(seq, location)]) {
@@ -188,7 +195,7 @@ impl Block {
             }
             self.location_starts[word] |= bit;
         }
-        // If the following entry has the same location, drop it, so that its numbers share the new entry.
+        // If the following entry has the same location, drop it. The new entry then applies to its numbers too.
         let following_entry = self.locations_up_to(seq);
         if self.locations.last_of_first(following_entry + 1) == Some(location)
             && let Some((word, bit)) =
@@ -199,8 +206,8 @@ impl Block {
         }
     }
 
-    /// Whether the progression yields this location for `seq`. If it does not, the block switches to storing its
-    /// locations explicitly.
+    /// Whether the progression yields this location for `seq`. If it does not, this converts the block to a list of
+    /// locations, without `seq`.
     fn continues_progression(&mut self, seq: u64, location: CellLocation) -> bool {
         let (number, first) = self.progression.anchor;
         // The first number anchors the progression, and the second decides whether the slot or the place increases.
@@ -225,7 +232,8 @@ impl Block {
         false
     }
 
-    /// Removes dots of this block, and compacts it once at least half of its locations must be unused.
+    /// Removes dots of this block. Compacts the list once it has at least twice as many entries as there are stored
+    /// numbers, so that at least half of them are unused.
     #[inline(always)]
     fn remove(&mut self, dots: &[Dot]) {
         for (word, bit) in dots.iter().map(|dot| Self::bit(dot.seq)) {
@@ -238,11 +246,14 @@ impl Block {
         }
     }
 
-    /// Drops the locations that only removed numbers used.
+    /// Drops the entries of `locations` that no stored number uses.
     fn compact(&mut self) {
-        // Walk over the numbers in order, and keep each entry at the first stored number that uses it. `awaits_use` is
-        // set while no stored number has used the current entry. The loop is branchless, because a branch would be
-        // mispredicted for every other location: it always copies the entry, and advances `kept` only to keep it.
+        // Walk over the numbers in order. An entry is kept when the walk finds the first stored number that uses it,
+        // and then starts at that number. `visited` counts the entries passed, and `kept` those kept. `is_entry_unused`
+        // is set until a stored number uses the current entry.
+        //
+        // The loop has no branches, because one would be mispredicted for every other entry. It always copies the
+        // current entry to the next free position, and advances `kept` only if that copy is to stay.
         let (mut visited, mut kept, mut awaits_use) = (0, 0, false);
         for (location_starts, occupied) in self.location_starts.iter_mut().zip(self.occupied) {
             let old_starts = std::mem::take(location_starts);
@@ -264,12 +275,12 @@ impl Block {
         self.contains(seq).then(|| stored().unwrap_or_else(|| self.progression.location(seq)))
     }
 
-    /// Returns the first present number at or after `from`. Both are relative to the block.
+    /// Returns the first stored number at or after `from`. Both are relative to the block.
     fn next(&self, from: u64) -> Option<u64> {
         first_set_bit_from(&self.occupied, from)
     }
 
-    /// Returns the last present number below `before`. Both are relative to the block.
+    /// Returns the last stored number below `before`. Both are relative to the block.
     fn previous(&self, before: u64) -> Option<u64> {
         let last_word = (before / WORD) as usize;
         let below = (1 << (before % WORD)) - 1;
@@ -297,7 +308,7 @@ impl Index {
         self.blocks.find(hash(block_id), |(id, _)| *id == block_id).map(|(_, block)| block)
     }
 
-    /// Adds a dot that is not listed.
+    /// Adds a dot that is not in the index.
     pub(crate) fn insert(&mut self, dot: Dot, location: CellLocation) {
         let block_id = block_id(dot);
         let entry =
@@ -316,7 +327,7 @@ impl Index {
         black_box(self.block(block_id(dot)).map(|block| (block.occupied, block.locations.len())));
     }
 
-    /// Updates the place of a dot's cell within its key, if the dot is listed.
+    /// Updates the place of a dot's cell within its key, if the dot is in the index.
     pub(crate) fn set_place(&mut self, dot: Dot, place: u32) {
         let block = self.blocks.find_mut(hash(block_id(dot)), |(id, _)| *id == block_id(dot));
         if let Some((_, block)) = block
@@ -326,7 +337,7 @@ impl Index {
         }
     }
 
-    /// Removes a dot, if it is listed.
+    /// Removes a dot, if it is in the index.
     pub(crate) fn remove(&mut self, dot: Dot) {
         self.remove_all(&[dot]);
     }
@@ -366,7 +377,7 @@ impl Index {
         self.block(block_id(dot))?.location(dot.seq)
     }
 
-    /// Returns the last listed sequence number of `origin` below `before`.
+    /// Returns the index's last sequence number of `origin` below `before`.
     pub(crate) fn previous(&self, origin: Origin, before: u64) -> Option<u64> {
         let previous_in_block =
             |number, before| Some(number * BLOCK + self.block((origin, number))?.previous(before)?);
@@ -377,7 +388,7 @@ impl Index {
         })
     }
 
-    /// Returns the first listed sequence number of `origin` at or after `from`.
+    /// Returns the index's first sequence number of `origin` at or after `from`.
     pub(crate) fn next(&self, origin: Origin, from: u64) -> Option<u64> {
         let next_in_block =
             |number, from| Some(number * BLOCK + self.block((origin, number))?.next(from)?);
@@ -438,7 +449,8 @@ mod tests {
         ) {
             let (mut index, mut model) = (Index::default(), BTreeMap::new());
             for (dot, step, number) in steps {
-                // Most locations continue a progression.
+                // Most locations continue a progression. `number` 0 gives an irregular one, and 1 continues the other
+                // kind of progression.
                 let next = dot.seq as u32;
                 let location = match number {
                     0 => Slot(next / 2).location(next / 3),

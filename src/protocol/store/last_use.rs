@@ -1,7 +1,8 @@
 //! A key's last-use time for eviction, in 32 bits.
 //!
-//! A read that is reported to the peers takes a *lease*: it counts as a use `LEASE_MILLISECONDS` in the future, so that
-//! the key's next reads need no report for a while (see `usage`).
+//! Only one replica sees a read, so it reports the read to its peers (see `usage`). To keep such reports rare, a
+//! reported read takes a *lease*: it counts as a use `LEASE_MILLISECONDS` in the future, so that the key's next reads
+//! need no report for a while.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,8 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(super) struct LastUse(AtomicU32);
 
 impl LastUse {
-    /// Returns the milliseconds since the last use, plus one lease, so that the result is not negative while a lease
-    /// runs. An unknown last use gives `u32::MAX`.
+    /// Returns the milliseconds since the last use, plus `LEASE_MILLISECONDS`. The addition keeps the result from being
+    /// negative while the last use lies in the future. So a key that has just got a lease gives 0, and one that was
+    /// just written gives `LEASE_MILLISECONDS`. An unknown last use gives `u32::MAX`.
     #[inline]
     pub(super) fn idle(&self, now: u32) -> u32 {
         match self.0.load(Relaxed) {
@@ -39,9 +41,10 @@ impl LastUse {
     }
 }
 
-/// How long a reported read ranks its key as more recent than all keys that are only written.
+/// The length of a lease. For this long, a key whose read was reported seems more recently used than any key that is
+/// only written.
 pub(crate) const LEASE_MILLISECONDS: u32 = 1_000;
 
-/// How far another thread's clock reading may be ahead. A time further ahead has wrapped around, and means a use 49
-/// days ago.
+/// How far another thread's clock reading may be ahead. A stored time that seems further ahead is really about 49 days
+/// old, after which the 32 bits wrap around.
 pub(super) const AHEAD_MILLISECONDS_MAX: u32 = 60_000;

@@ -1,8 +1,9 @@
-//! Keeps slow reads out of the map unless they hold the shard's lock.
+//! Stops a read that runs without the shard's lock if it would be slow.
 //!
-//! A read locks its key's partition of the map, and a writer of that partition would block its whole thread until the
-//! read ends. So a read without the shard's lock has a `Limit`. A read that would exceed the limit finds nothing and
-//! sets a flag, and its caller then repeats it under the shard's lock.
+//! The store's map is split into partitions, each with its own lock. A read locks its key's partition, and a writer
+//! that needs the same partition would block its whole thread until the read ends. So a read without the shard's lock
+//! has a `Limit`. If the read would exceed it, the key appears to be missing and a flag is set. The caller sees the
+//! flag, discards the result, and repeats the read under the shard's lock.
 
 use std::cell::Cell;
 
@@ -25,14 +26,16 @@ pub(crate) struct Limit {
 /// How much of a key a read touches at most.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::protocol) enum Extent {
-    /// This many bytes of a string. `Text(0)` stands for data that is cheap in any key: its type, size, TTL and single
-    /// names.
+    /// This many bytes of a string. `Text(0)` stands for what is cheap to read in any key: its type, size or TTL, or
+    /// one field or member by name.
     Text(usize),
-    /// This many cells, found by name.
+    /// This many cells, found by the names of their fields or members.
     Named(usize),
-    /// This many cells, found in a sort order that the first such read has to build.
+    /// This many cells, found by their position in a sort order. If the key has no index for that order yet, the read
+    /// builds one, which visits all cells.
     Ordered(Order, usize),
-    /// The whole key, or this many cells if that is more, as when a command may return members repeatedly.
+    /// The whole key, and at least this many cells. The number matters for a command that may return a member
+    /// repeatedly, such as `SRANDMEMBER` with a negative count.
     Whole(usize),
 }
 
@@ -58,7 +61,8 @@ impl Limit {
     pub(super) fn admits(&self, key: Stored<'_>, extent: Extent) -> bool {
         let is_slow = self.is_on
             && match key {
-                // A packed key is small, so only a read that repeats cells can be slow. A sorted range repeats none.
+                // A packed key, whose cells are in one byte string, is small. Reading it is slow only if the read asks
+                // for very many cells, by repeating them. A range in a sort order never repeats one.
                 Stored::Packed(..) => {
                     !matches!(extent, Extent::Ordered(..)) && extent.cells() > CELLS_MAX
                 }
@@ -98,7 +102,8 @@ impl Extent {
         let visits_all_cells = || match self {
             Self::Whole(_) => true,
             Self::Ordered(by, _) if !fields.cells.has_order(by, fields.live(Role::List)) => true,
-            // If concurrent writes have left several types, finding the visible type takes the stamps of all cells.
+            // If concurrent writes have left values of several types, any read must compare the stamps of all cells to
+            // find out which type is visible.
             _ => {
                 let kinds = KINDS.iter().filter(|kind| fields.live(kind.role()) > 0).count();
                 kinds + usize::from(entry.view().string().is_some()) > 1

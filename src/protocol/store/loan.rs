@@ -44,7 +44,8 @@ impl Drop for Loan<'_> {
     fn drop(&mut self) {
         let Some(mut entry) = self.reader.map.unpacked_mut(&self.key) else { return };
         let Some(fields) = entry.fields.as_mut() else { return };
-        // The cells of a large key keep their places, so the dot index needs no update.
+        // A large key does not move its cells on these changes, so the dot index, which has their positions, needs no
+        // update.
         for (field, before) in self.undo.drain(..).rev() {
             match before.zip(fields.cells.position_of(field.as_bytes())) {
                 Some((cell, position)) => fields.replace(&field, position, cell),

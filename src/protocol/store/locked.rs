@@ -1,11 +1,18 @@
 //! Write access to one locked key.
 //!
-//! A small key is normally *packed* into one byte string, its *record*. A short record lies in a slab, and a long one
-//! has its own allocation. Any other key is *unpacked*, as an `Entry`. After a change, this module moves the key to the
-//! form that fits its new size.
+//! The store's map is divided into *partitions*, each with its own lock. A partition stores a key in one of three
+//! forms:
+//! - A small key is *packed* into one byte string, its *record* (unrelated to a journal record). A short record lies in
+//!   a *slab*, an array of records of one size.
+//! - A long record has its own allocation.
+//! - Any other key is *unpacked*, as an `Entry`.
 //!
-//! `Locked` edits a record in place, and `UnpackedGuard` unpacks it for the general case. Both keep `Slots` up to date,
-//! which finds a key by its number.
+//! `Locked` edits a record in place, and `UnpackedGuard` unpacks it for the general case. After a change, both move the
+//! key to the form that fits its new size.
+//!
+//! A key has two identifiers. Its `Slot` is a number that stays the same as long as the key exists. Its `Handle` is its
+//! address in the partition, and changes when the key moves. `Slots` maps the first to the second, and this module
+//! keeps it up to date.
 
 use std::ops::{Deref, DerefMut};
 
@@ -29,6 +36,7 @@ use crate::protocol::model::packed::Packer;
 /// holds the writer's buffers.
 #[derive(Default)]
 pub(super) struct Slots {
+    /// An arena that is indexed by slot. It allocates the slots, and reuses the one that was freed last.
     locations: Places<KeyLocation>,
     /// Reusable buffers: `record` for a record that is being built, and `scratch` for one of its cells.
     record: Packer,
@@ -37,7 +45,7 @@ pub(super) struct Slots {
     structure_bytes: usize,
 }
 
-/// A key's partition of the map, and its address there.
+/// Which partition stores a key, and at which address.
 #[derive(Clone, Copy)]
 #[repr(Rust, packed)]
 struct KeyLocation {
@@ -52,7 +60,8 @@ pub(super) struct Locked<'a> {
     key: &'a [u8],
 }
 
-/// The part of `Locked` that says where the key is stored. It is separate so that it can be borrowed beside `Slots`.
+/// The locked partition, and what is needed to find or store the key in it. It is a separate part of `Locked`, so that
+/// it can be borrowed at the same time as `Slots`.
 struct Site<'a> {
     partition: RefMut<'a, u8, Partition>,
     /// The key's hash, and the hasher, with which the partition rehashes other keys.
@@ -135,7 +144,8 @@ impl<'a> Locked<'a> {
     }
 
     /// Stores a string under a new key, or over a *plain* string: a packed one with an empty causal context. `admit`
-    /// gets the old string, if any, and may refuse. Returns whether the new string was stored.
+    /// gets the old string, if any, and may refuse. Returns whether the new string was stored, which it is not if it is
+    /// too long to pack.
     #[inline]
     pub(super) fn put_plain(
         &mut self,
@@ -145,6 +155,8 @@ impl<'a> Locked<'a> {
         let Self { site, slots: Slots { locations, record, structure_bytes, .. }, key } = self;
         // `None` for a new key, and `Some(None)` for a key that is not a plain string.
         let old = site.stored().map(Stored::plain);
+        // A causal context has two sets of dots: those that the writer had seen, and those that the cell has beaten at
+        // this replica. Both are empty here.
         let empty_context = &Seen::default();
         let is_admitted = !matches!(old, Some(None))
             && record::pack_single(key, new, [empty_context; 2], record)
@@ -157,9 +169,9 @@ impl<'a> Locked<'a> {
         is_admitted
     }
 
-    /// Calls `change` to edit the key in place, if the key is new or a *table*: the record of a key with fields.
-    /// Returns false if it is neither, or if `change` returns false. `is_last` is false if another edit follows at
-    /// once, for which the table then gets spare capacity.
+    /// Calls `change` to edit the key in place, if the key is new or is a packed key with fields, such as a small hash.
+    /// Returns false if it is neither, or if `change` returns false. `is_last_edit` is false if another edit of the key
+    /// follows at once. The record then gets spare capacity for it.
     #[inline]
     pub(super) fn edit(
         &mut self,
@@ -173,6 +185,7 @@ impl<'a> Locked<'a> {
             Some(bytes) => Editor::open(bytes, scratch),
             None => match site.stored() {
                 None => Editor::create(key, record, scratch),
+                // `single` returns the only cell of a record that has no fields.
                 Some(Stored::Packed(raw, _)) if raw.single().is_none() => {
                     raw.0.clone_into(&mut record.0);
                     Editor::open(&mut record.0, scratch)
@@ -231,8 +244,8 @@ impl Site<'_> {
         self.partition.long_mut(self.handle?).map(|(bytes, _)| bytes)
     }
 
-    /// Stores the key's new record: over the old one if it fits there, or else in a slab if it is short. If it is long,
-    /// or `is_last` is false because another edit follows, it gets its own allocation with room to grow.
+    /// Stores the key's new record. It overwrites the old one if it fits there. Otherwise a short record goes into a
+    /// slab, unless another edit follows. Any other record gets its own allocation, with room to grow.
     #[inline]
     fn store_record(&mut self, locations: &mut Places<KeyLocation>, record: &[u8], is_last: bool) {
         if let Some(handle) = self.handle.filter(|it| self.partition.fits(*it, record)) {
@@ -250,7 +263,8 @@ impl Site<'_> {
     fn replace(&mut self, locations: &mut Places<KeyLocation>, form: Option<Form<'_>>) {
         let mut last_use = std::mem::take(&mut self.new_key_last_use);
         if let Some(handle) = self.handle.take() {
-            // A slab fills the hole with another key's record, which then has this key's old handle.
+            // A slab fills the hole with another key's record. That key then has this key's old handle, so update its
+            // location.
             let moved_slot;
             (last_use, moved_slot) = self.partition.remove(self.hash, handle);
             if let Some(location) =
@@ -258,7 +272,7 @@ impl Site<'_> {
             {
                 location.handle = handle;
             }
-            // The freed slot is the next to be reused, so the key gets it back below.
+            // Free the key's slot. It is the next to be reused, so `put` below gives the key the same slot again.
             locations.take(self.slot.0);
         }
         if let Some(form) = form {
@@ -266,6 +280,7 @@ impl Site<'_> {
             locations.put(KeyLocation { partition: *self.partition.key(), handle });
             self.handle = Some(handle);
         } else if self.partition.len() == 0 {
+            // The partition's last key was removed, so free its memory.
             self.partition.release();
         }
     }
@@ -296,6 +311,7 @@ impl Drop for UnpackedGuard<'_> {
         let Locked { site, slots: Slots { locations, record, scratch, structure_bytes }, .. } =
             &mut self.locked;
         let Some(entry) = self.unpacked.as_mut().or_else(|| site.unpacked_mut()) else { return };
+        // `whole` is the whole-key cell. Without it and without fields, the key has no cell left.
         if entry.whole.is_none() && entry.fields.is_none() {
             site.replace(locations, None);
         } else if !self.stays_unpacked && record::pack(entry, record, scratch) {

@@ -1,14 +1,16 @@
 //! Builds conflict records, which tell an operator about lost writes and their values.
 //!
-//! A merge captures the two cells of a conflict as a *pair*, while it still has both. After the shard has processed its
-//! input, `Store::take_losses` turns the pairs into records.
+//! This takes two steps, because a merge sees only two cells, and cannot tell what a reader of the key will get:
+//! 1. A merge that finds a conflict copies both cells, while it still has them. The copy is a `Record` that is not yet
+//!    confirmed, and is called a *pair* here.
+//! 2. After the shard has processed its whole input, `Store::take_losses` reads each pair's key. It keeps the pair as a
+//!    record only if the read lacks the effect of one of the two writes (see the module `readings`).
 //!
-//! A record means that readers have lost the effect of a write. It requires all of the following, so more conflicts are
-//! counted than recorded:
-//! 1. Two writes conflicted. A fold and a replay of the journal do not count as writes.
-//! 2. Provably, neither writer had seen the other's write. A write that merely arrives after its successor gets no
-//!    record.
-//! 3. After the whole input is processed, a read lacks the effect of one of the writes (`readings`).
+//! So a record means that readers have lost the effect of a write, and more conflicts are counted than recorded. There
+//! is also no record
+//! - if the merge belongs to a fold or to a replay of the journal, which are not new writes;
+//! - unless it is provable that neither writer had seen the other's write. A write that merely arrives after its
+//!   successor gets none.
 
 use std::collections::BTreeSet;
 
@@ -21,13 +23,14 @@ use crate::protocol::model::conflict::{Record, Side};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
-/// Of the cells that one write has replaced, at most this many are checked against a read.
+/// The most pairs with the same winner. One `DEL` can replace any number of cells, and each pair costs a copy and a
+/// read.
 const PAIRS_PER_WRITE_MAX: usize = 1_024;
 
 /// A cell with its field.
 type FieldWithCell<'a> = (&'a [u8], &'a Cell);
 
-/// The concurrent writes that merges have found since they were last taken.
+/// The possible losses that merges have found since the last `Store::take_losses`.
 #[derive(Default)]
 pub(super) struct Losses {
     /// Whether conflicts are captured.
@@ -36,21 +39,24 @@ pub(super) struct Losses {
     pub(super) pairs: Vec<Record>,
     /// How many pairs were left out because of `PAIRS_PER_WRITE_MAX`.
     skipped: u64,
-    /// The cells that a value of another type may have hidden.
+    /// The cells that are still stored, but that reads may no longer show, because the key now also has a concurrent
+    /// value of another type. Such cells are *hidden* (see the module `hidden`).
     pub(super) hidden: Candidates,
 }
 
 /// What [`Store::take_losses`] returns.
 #[derive(Default)]
 pub(crate) struct LossReport {
-    /// Each record, and whether this replica must log it. Normally the node that wrote the loser does. If the loser is
-    /// still stored but hidden, this replica logs it too, because it may be the only one to detect the conflict.
+    /// Each record, and whether this node must also report it in its message log. Normally only the node that wrote the
+    /// loser does. If the loser is still stored but hidden, this node does too, because it may be the only one to
+    /// detect the conflict.
     pub(crate) records: Vec<(Record, bool)>,
     /// The number of unrecorded losers: those beyond [`PAIRS_PER_WRITE_MAX`] for one write, and hidden values beyond
     /// the limit per key.
     pub(crate) skipped: u64,
-    /// The key, stamp and deadline of each TTL that has lost, with or without a record. The caller applies it to the
-    /// key's recorded values, because a conflict record must not keep a value beyond its TTL.
+    /// The key, stamp and deadline of each TTL that has lost a conflict, whether or not it got a record. The writer
+    /// meant its value to expire, but the store no longer has that TTL. The caller applies it to the key's conflict
+    /// records, so that they do not keep the value longer.
     pub(crate) ttls: Vec<(Key, Stamp, WallTime)>,
 }
 
@@ -73,15 +79,17 @@ impl Losses {
     /// Captures a pair of concurrent cells. `end_merge` and the caller of `take_losses` fill in the remaining fields.
     fn capture_pair(&mut self, key: &Key, winner: FieldWithCell<'_>, loser: FieldWithCell<'_>) {
         let ((_, winning_cell), (_, losing_cell)) = (winner, loser);
-        // A causal context at its size limit drops the dots with the lowest sequence numbers. If the loser's dot could
-        // have been dropped, the winner's writer may have seen the loser after all, so capture nothing.
+        // A cell lists the dots that its writer had seen, but only up to `SEEN_DOTS_MAX`. A full list drops the dots
+        // with the lowest sequence numbers. If the loser's dot could have been dropped, the winner's writer may have
+        // seen the loser after all, so capture nothing.
         let seen = winning_cell.seen();
         let may_be_seen = seen.entries().len() >= SEEN_DOTS_MAX
             && seen.iter().all(|dot| dot.seq >= losing_cell.dot().seq);
         if !self.is_on || may_be_seen || key.is_internal() {
             return;
         }
-        // One winner's pairs are adjacent, so it has reached its limit if the pair that far back is its own.
+        // The pairs of one winner are adjacent in `pairs`. So if the pair that is `PAIRS_PER_WRITE_MAX` from the end
+        // has this winner, so have all later ones, and the limit is reached.
         let pair_at_limit = self.pairs.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
         if pair_at_limit.is_some_and(|pair| pair.winner.dot() == winning_cell.dot()) {
             self.skipped += 1;
@@ -92,14 +100,16 @@ impl Losses {
         self.pairs.push(Record { key, winner, loser, was_held: true, at, number: 0 });
     }
 
-    /// Completes the pairs from index `first` on, which the merge of `new` has added. `deadline` is the key's deadline
-    /// before that merge.
+    /// Fills in `was_held` and the expiry times of the pairs that one merge has added, which begin at index
+    /// `first_pair`. `merged_dot` is the dot of the cell that arrived, and `deadline` is when the key was to expire
+    /// before the merge.
     #[inline]
     pub(super) fn end_merge(&mut self, first: usize, new: Dot, deadline: Option<u64>) {
         for pair in self.pairs.iter_mut().skip(first) {
-            // The loser was stored here, unless it is the cell that has just arrived.
+            // `was_held` says that this node had stored the loser. It had, unless the loser has only just arrived.
             pair.was_held = pair.loser.dot() != new;
-            // The old deadline applies to both sides, except to a new write of the whole key, which has its own TTL.
+            // Both cells were to expire with the key. The exception is an arriving write of the whole key, such as
+            // `SET`, which replaces the key's TTL.
             for side in pair.sides_mut() {
                 if side.dot() != new || !side.field.is_whole_key() {
                     side.expires = deadline.map(WallTime);
@@ -132,15 +142,16 @@ impl Store {
         self.indexes.losses.is_on = true;
     }
 
-    /// Withdraws the pair of a cell that the last merge has replaced, because the two turn out not to be concurrent.
+    /// Drops the pair that the last merge has captured for `loser`, because the caller has found that the two writes
+    /// may not be concurrent after all.
     pub(in crate::protocol) fn withdraw_loss(&mut self, loser: Dot) {
         let pairs = &mut self.indexes.losses.pairs;
         let latest = pairs.len().saturating_sub(PAIRS_PER_WRITE_MAX)..;
         pairs.extract_if(latest, |it| it.loser.dot() == loser).for_each(drop);
     }
 
-    /// Captures the new cell at `field` and the cell at `conflicting`, which both remain stored, if they are provably
-    /// concurrent.
+    /// Captures a conflict in which neither cell has replaced the other: the newly merged cell at `field`, and the cell
+    /// with the dot `conflicting`. Does nothing unless they are provably concurrent.
     pub(super) fn capture_stored_pair(&mut self, key: &Key, field: &[u8], conflicting: Dot) {
         let (Some(entry), Some(location)) =
             (self.map.get(key), self.indexes.index.location(conflicting))
@@ -181,8 +192,8 @@ impl Store {
                 pair.loser.deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
             report.ttls.extend(lost_ttl.map(|deadline| (pair.key.clone(), stamp, deadline)));
             let Some(mut record) = self.evaluate_conflict(pair, now) else { continue };
-            // If a third write hides the winner, the winner gets a record too. It may have replaced many elements, so
-            // skip repetitions of that record.
+            // Say that write W has replaced many elements, and a third write hides W. Then W is lost too, and gets a
+            // record of its own. Each of W's pairs yields that same record, so keep only the first.
             let hidden_winner = self.evaluate_winner(&mut record).filter(|second| {
                 last_hidden_winner.replace(second.loser.dot()) != Some(second.loser.dot())
             });
@@ -192,7 +203,8 @@ impl Store {
                 report.records.push((record, must_log));
             }
         }
-        // The pairs beyond the limit count as losses only if some pair that was checked is one.
+        // The pairs that the limit has left out were never checked. Count them as losses only if a checked pair has
+        // turned out to be one.
         report.skipped = if report.records.is_empty() { 0 } else { unevaluated };
         let recorded =
             BTreeSet::from_iter(report.records.iter().map(|(record, _)| record.loser.dot()));

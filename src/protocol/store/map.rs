@@ -1,15 +1,18 @@
 //! The concurrent map of a store's entries. Any thread can look up an entry by key. The writer can also do so by
 //! *slot*, the number that the store has given the key.
 //!
-//! Keys are spread by hash over 256 partitions, which a `DashMap` locks. A table that grows thus rehashes only 1/256 of
-//! the keys. The writer changes a key through a [`Locked`].
+//! Keys are spread by hash over 256 *partitions*, each with its own hash table, so a table that grows rehashes only
+//! 1/256 of the keys. These have nothing to do with the shards of a partitioned cluster. A `DashMap` stores the
+//! partitions by number, and locks them. The store's one writer changes a key through a [`Locked`].
 //!
-//! `DashMap` lets readers overtake a waiting writer, so overlapping reads could starve it. A writer that has to wait
-//! therefore locks a mutex, the *gate*. `Reader::undivided` and `Reader::snapshot` wait at the gate before they read,
-//! while they hold no guard.
+//! `DashMap` lets new readers overtake a waiting writer, so overlapping reads could starve it. A writer that has to
+//! wait therefore locks a mutex, the *gate*, until it has the partition. `Reader::undivided` and `Reader::snapshot`
+//! wait for the gate before they lock any partition, so the running reads end and no new ones begin.
 //!
-//! A key has the same partition at every node, so that `SCAN` needs no index (`scan`). Only the hash tables within the
-//! partitions are seeded.
+//! A key is in the same partition at every node, which lets `SCAN` work without an index (see `scan`). Only the hash
+//! tables within the partitions use the store's hash seed.
+//!
+//! A small key is stored *packed*, as one byte string. Any other key is stored *unpacked*, as an `Entry`.
 
 use std::borrow::Cow;
 use std::hash::BuildHasher;
@@ -30,20 +33,23 @@ use super::scan::Position;
 use super::view::View;
 use crate::lock::Mutex;
 
-/// How many locks the partitions share. The default of four per core would let a few readers stop the writer.
+/// The number of locks in the `DashMap`, each for several partitions. With the default of four per core, a few readers
+/// would often have the lock that the writer needs.
 const LOCKS: usize = 32;
 
-/// How often the writer tries a lock before it closes the gate: a few microseconds, in which most reads end.
+/// How often the writer tries a partition's lock before it locks the gate. That takes a few microseconds, in which most
+/// reads end.
 const TRIES_MAX: usize = 100;
 
 pub(super) struct Map {
     partitions: DashMap<u8, Partition, FixedState>,
     hasher: FixedState,
-    /// Whether an asynchronous flush is in progress, so that a lookup must check whether it hides the key (`flushed`).
+    /// Whether an asynchronous flush is in progress. A lookup must then check whether the flush hides its key; see
+    /// `flushed`.
     has_flush_marks: AtomicBool,
     /// The write counters, with which readers detect concurrent changes.
     pub(super) changes: Arc<Changes>,
-    /// The writer holds the gate and sets the flag while it waits for readers.
+    /// While the writer waits for readers, it keeps the gate locked and `is_writer_waiting` set.
     gate: Mutex<()>,
     is_writer_waiting: AtomicBool,
 }
@@ -61,7 +67,8 @@ impl Map {
         Self { partitions, hasher, has_flush_marks, changes, gate, is_writer_waiting }
     }
 
-    /// Waits while the writer waits for other readers. The caller must hold no guard.
+    /// Waits while the writer waits for other readers. The caller must have no partition locked, because the writer may
+    /// be waiting for that one.
     #[inline]
     pub(super) fn yield_to_writer(&self) {
         if self.is_writer_waiting.load(Ordering::Relaxed) {
@@ -84,7 +91,7 @@ impl Map {
         (Position::of(key).partition(), self.hasher.hash_one(key))
     }
 
-    /// A partition, locked for reading, unless it never had a key.
+    /// Locks a partition for reading. Returns `None` if it has not been created yet, which the first write to it does.
     pub(super) fn partition_by_number(&self, number: u8) -> Option<Ref<'_, u8, Partition>> {
         self.partitions.get(&number)
     }
@@ -124,17 +131,17 @@ impl Map {
             .ok()
     }
 
-    /// Locks a partition for a change of `key`, and counts that change.
+    /// Locks a partition for a change of `key`, and updates the write counters by which readers detect the change.
     #[inline]
     fn lock_partition(&self, number: u8, key: &[u8]) -> RefMut<'_, u8, Partition> {
         let entry = self.partitions.try_entry(number).unwrap_or_else(|| self.await_readers(number));
         let mut partition = entry.or_default();
-        // A change of the key that records flushes can hide keys in all partitions.
+        // One reserved key records the asynchronous flushes. A change of it can hide keys in all partitions.
         partition.changed_at = self.changes.record_change(is_marks_key(key));
         partition
     }
 
-    /// Locks a partition that readers hold: first by spinning, and then with the gate closed.
+    /// Locks a partition that readers have locked: first by spinning, and then by waiting with the gate locked.
     #[cold]
     fn await_readers(&self, number: u8) -> MapEntry<'_, u8, Partition> {
         let try_again = |_| {
@@ -150,8 +157,8 @@ impl Map {
         })
     }
 
-    /// Returns the write count at which the last change of the key's partition is complete (see `changes`). No change
-    /// of `key` is later.
+    /// Returns the value that the store's write counter has once the last change in the key's partition is complete
+    /// (see `changes`). `key` has not changed after that.
     pub(super) fn changed_at(&self, key: &[u8]) -> u64 {
         self.partition_by_number(Position::of(key).partition()).map_or(0, |it| it.changed_at)
     }

@@ -4,17 +4,19 @@
 //! the shard's lock. The map's order is random, so code that needs an order sorts (`scan`) or uses an index.
 //!
 //! Terms used throughout the store:
-//! - A *slot* is the number that a key gets when it first appears; it is unrelated to hash slots and log slots. Slots
-//!   serve as the cursor of local sweeps and keep the dot index (`index`) small.
+//! - A *slot* is the number that a key gets when it first appears; it is unrelated to hash slots and log slots. An
+//!   iteration over all keys uses it as its cursor, and the dot index (`index`) stores it instead of the longer name.
 //! - A *place* is a cell's position within its key (`cells`).
 //! - A cell is *live* if it has a value, that is, if it is not a tombstone.
-//! - The *whole-key cell* has the empty field, and holds a string or the deletion of the key. It *covers*, that is,
+//! - The *whole-key cell* has the empty field, and stores a string or the deletion of the key. It *covers*, that is,
 //!   supersedes, the key's older cells. So does an *end marker*, which records that the key expired (`ends`).
-//! - A *reserved* key (`Key::is_reserved`) holds the shard's own metadata. Its cells are like any others, but clients
+//! - A *reserved* key (`Key::is_reserved`) stores the shard's own metadata. Its cells are like any others, but clients
 //!   never see it: key counts and scans leave it out.
-//! - A version's *causal context* is the dots of the versions that its writer had seen, and of those that it has beaten
-//!   at this replica (`version`). Two versions *conflict* if neither writer had seen the other.
-//! - A cell is *displaced* when a merge replaces or covers it. A tombstone is *collected* when it is removed for good.
+//! - A *version* is one write to a cell. Its *causal context* is the dots of the versions that its writer had seen, and
+//!   of those that it has beaten at this replica (`version`). Two versions *conflict* if neither writer had seen the
+//!   other.
+//! - A cell is *displaced* when a merge replaces or covers it. A tombstone is *collected* when it is removed for good,
+//!   and an expired key is *purged* when its cells are.
 //! - A small key is normally *packed* into one byte string (`record`). Any other key is *unpacked* (`entry`), and so is
 //!   a reserved key or one with values of several types. A *large* key is an unpacked one with so many cells that it
 //!   has its own hash table (`cells`).
@@ -118,8 +120,8 @@ pub use visible::{Kind, Text};
 /// of a millisecond.
 const SKIPPED_SLOTS_MAX: usize = 1_000;
 
-/// How many blocks of garbage, each of a few dozen cells, `Store::free_garbage` frees in one call: a fraction of a
-/// millisecond.
+/// How many blocks of `Indexes::garbage`, each of a few dozen cells, `Store::free_garbage` frees in one call. That
+/// takes a fraction of a millisecond.
 const GARBAGE_BLOCKS_PER_CALL: usize = 64;
 
 /// The capacity that the list of displaced dots keeps between writes.
@@ -148,7 +150,8 @@ pub struct Loser {
     pub stamp: Stamp,
     /// The dot that identifies the version.
     pub dot: Dot,
-    /// Whether the version is a tombstone. A writer that has collected a tombstone can no longer list it as seen.
+    /// Whether the version is a tombstone. The conflict may then be only apparent: a writer that had seen the tombstone
+    /// and collected it can no longer list it in a causal context.
     pub is_deletion: bool,
 }
 
@@ -157,8 +160,8 @@ pub struct Loser {
 pub enum Merged {
     /// The new version is now stored.
     Won {
-        /// The versions that it replaced although its writer had not seen them. If there are none, this may hold one
-        /// conflicting cell that remains stored.
+        /// The versions that it replaced although its writer had not seen them. If there are none, this may instead
+        /// have one cell that conflicts with the new version but remains stored, such as a concurrent TTL.
         lost: Vec<Loser>,
     },
     /// The new version is stored, but as a tombstone, because the key has expired and its end marker covers the
@@ -203,21 +206,26 @@ struct Indexes {
     reserved_fingerprint: Fingerprint,
     /// The TTL index.
     deadlines: Deadlines,
-    /// For each member that has published expiry watermarks (a *claim*), the time up to which it says that keys have
-    /// expired at all members.
+    /// For each member, the time up to which it has declared that keys have expired at all members. Each member
+    /// publishes that time in its *claim*, a cell of a reserved key, and this map caches it by that cell's field.
     expiry_watermarks: BTreeMap<Field, WallTime>,
     /// The asynchronous flushes in progress.
     flush_marks: FlushMarks,
     /// The greatest stamp of a client's cell that was merged.
     newest: Option<Stamp>,
-    /// The dots of this replica's late writes that the cluster still lacks. No write of a later epoch has seen them.
+    /// The dots of this replica's late writes that the cluster still lacks.
+    ///
+    /// Conflict detection normally assumes that a writer had seen all writes of earlier epochs. Late writes are the
+    /// exception: they are from an earlier epoch, but the cluster wrote on without them.
     late: Option<VersionVector>,
-    /// The dots of late writes that this replica has released for gossip to spread, in this epoch. A write of this
-    /// epoch has seen them only if its causal context lists them.
+    /// The former content of `late`, once this replica has released those writes for gossip to spread in eventual mode.
+    /// Peers get them only gradually, so they remain an exception: a write of this epoch has seen them only if its
+    /// causal context lists them.
     released_late: Option<VersionVector>,
     /// What this replica knows about concurrency beyond the causal contexts, such as which cells it wrote itself.
     causality: LocalCausality,
-    /// The conflicting cells that merges have captured for conflict records.
+    /// Copies of the conflicting cells that merges have found. They later become conflict records, which tell the
+    /// operator about lost writes.
     losses: Losses,
     /// The number of keys with a value, by database.
     keys_live: [usize; DATABASE_INDEXES],
@@ -230,7 +238,8 @@ struct Indexes {
     bytes: usize,
     /// The dots of the cells that recent merges have replaced or covered.
     displaced: Vec<Dot>,
-    /// Keys that a fold could shrink: they may have counts from several origins, or several adds of one set member.
+    /// Keys that a fold could shrink. They may have one cell per origin for the same thing: counts of one counter, or
+    /// adds of one set member.
     foldable_keys: BTreeSet<Slot>,
     /// The cells of large keys that were replaced or deleted. Freeing them at once would block the shard, so they are
     /// freed a little at a time.
@@ -286,8 +295,8 @@ impl Store {
         clients
     }
 
-    /// Returns the fingerprint without the reserved keys, and without keys that expire by `wall`, which is rounded down
-    /// to a bucket boundary of the TTL index.
+    /// Returns the fingerprint without the reserved keys, and without keys that expire by `wall`. The TTL index groups
+    /// expiry times into buckets, so `wall` is rounded down to a bucket's boundary.
     pub(super) fn clients_fingerprint_at(&self, wall: WallTime) -> Fingerprint {
         let mut clients = self.indexes.fingerprint;
         clients.remove(self.indexes.deadlines.sum_until(deadlines::bucket_floor(wall)).0);
@@ -385,7 +394,8 @@ impl Store {
         self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last)
     }
 
-    /// Merges one cell. `is_last` is false if another cell of the same key follows at once, so that packing can wait.
+    /// Merges one cell. `is_last` is false if another cell of the same key follows at once. The key then need not be
+    /// packed again in between.
     pub(super) fn merge_cell(
         &mut self,
         key: &Key,
@@ -397,9 +407,9 @@ impl Store {
         self.merge_with_absorbed_dots(key, field, (new, &Seen::default()), is_last, in_place)
     }
 
-    /// Merges one cell, and adds `absorbed_dots` to its causal context. They are empty unless the cell comes from a
-    /// snapshot, which records the versions that the cell had beaten. `in_place` allows the fast path, and only tests
-    /// turn it off.
+    /// Merges one cell. If it wins, adds `absorbed_dots` to its causal context. Those are the versions that the cell
+    /// had beaten at this replica before a snapshot stored it, so they are empty unless the cell comes from a snapshot.
+    /// `in_place` allows the fast path, and only tests turn it off.
     fn merge_with_absorbed_dots(
         &mut self,
         key: &Key,
@@ -412,7 +422,7 @@ impl Store {
         let Self { map, slots, indexes, reader, provenances, .. } = self;
         let mut locked = map.lock(slots, key);
         reader.usage.count_write(|| locked.last_use());
-        // The fast path.
+        // The fast path, for a cell that wins, conflicts with nothing and covers no other cell.
         if in_place
             && indexes.merge_in_place(&mut locked, (key, field), (&new, absorbed_dots), is_last)
         {
@@ -420,7 +430,8 @@ impl Store {
             return Merged::Won { lost: Vec::new() };
         }
 
-        // The general merge. First capture the state that the indexes and the conflict records need from before it.
+        // The general merge. First note what the indexes and the conflict records need to know about the key before it.
+        // `losses.pairs` lists the captured conflicts, and this merge appends its own from `first_new_pair` on.
         let NewCell { stamp, seq, content, seen } = new;
         let mut guard = locked.unpack();
         guard.stays_unpacked = !is_last;
@@ -434,7 +445,11 @@ impl Store {
         let mut merged =
             entry.merge(key, field, provenances.cell(stamp, seq, content, seen), indexes);
 
-        // If the key has values of several types, only one type is visible. List the cells that may now be hidden.
+        // Concurrent writes can leave values of several types in a key. Clients see only one type, and each hidden
+        // value needs a conflict record. So list the cells that this merge may have hidden:
+        // - A removal can make another type visible, and so hide the values of `contested_kind`, the type visible
+        //   before.
+        // - A new value can itself be hidden by a value of another type.
         if let Some(visible_kind) = contested_kind {
             indexes.losses.hidden.add_hidden_by_removal(entry, visible_kind);
         } else if records_conflicts
@@ -452,7 +467,8 @@ impl Store {
                 .for_each(|cell| cell.add_absorbed_dots(absorbed_dots));
         }
 
-        // A cell that has replaced no concurrent version may still conflict with one that stays, such as a TTL.
+        // A cell that has replaced no concurrent version may still conflict with one that stays stored, such as a TTL.
+        // Search the key for such a cell.
         let won_without_conflict = matches!(&merged, Merged::Won { lost } if lost.is_empty());
         let search = if won_without_conflict && indexes.may_conflict(stamp) && !key.is_reserved() {
             entry.find_conflict(field, indexes)
@@ -460,7 +476,8 @@ impl Store {
             ConflictSearch::Done(None)
         };
 
-        // Update the indexes, and the caches of the reserved keys that hold expiry watermarks and flushes.
+        // Update the indexes. If the key is the reserved one with the members' claims, or the one with the flush marks,
+        // also update the cached copy of its content.
         indexes.reindex_key(entry, before);
         if !key.is_reserved() {
             indexes.newest = indexes.newest.max(Some(stamp));
@@ -473,7 +490,8 @@ impl Store {
             self.reload_marks();
         }
 
-        // Finish the search and capture its result. Both read the key, so they had to wait until it was unlocked.
+        // In a large key, `find_conflict` leaves the search to `find_own_conflict`. That call and `capture_stored_pair`
+        // look the key up again, so they can run only now that it is unlocked.
         let conflicting = match search {
             ConflictSearch::Done(conflicting) => conflicting,
             ConflictSearch::AmongOwn => self.find_own_conflict(key, field, stamp),
@@ -490,8 +508,9 @@ impl Store {
         merged
     }
 
-    /// Replays a cell that the journal records as having lost, so that its winner's causal context lists it again. If
-    /// no stored cell beats it any more, it is skipped, because the journal does not have its value.
+    /// Replays a version that lost its merge when it first arrived. Merging it again puts its dot back into the
+    /// winner's causal context. The journal does not have the value of such a version, so it must not win now. It is
+    /// therefore skipped if no stored cell beats it any more.
     pub(super) fn merge_loser(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) {
         if self.would_lose(stamp, seq, &cell) {
             self.merge(stamp, seq, cell);
@@ -523,7 +542,8 @@ impl Store {
         self.map.get(key)?.view().cells().map(|cell| cell.stamp()).max()
     }
 
-    /// Restores a cell that [`Store::export_cells`] has returned.
+    /// Restores a cell that [`Store::export_cells`] has returned. Its `known` dots are the versions that it had beaten.
+    /// `is_last` is as for `merge_cell`.
     pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
         let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
         let (new, in_place) = (NewCell { stamp, seq, content, seen }, true);
@@ -548,8 +568,8 @@ impl Store {
             let (view, key_start) = (entry.view(), cells.len());
             let resumed = cursor.after.as_ref().filter(|_| slot == cursor.slot);
             let (mut after, key) = (resumed.cloned(), view.owned_key());
-            // The key's remaining cells, each with the bookmark from which to resume after it. The cells of a packed
-            // key have none, so it is never split across pages.
+            // The key's remaining cells, each with the bookmark from which the next call can resume after it. The cells
+            // of a packed key have no bookmarks, so such a key is never split across calls.
             let remaining = match view.fields().map(|fields| &fields.cells) {
                 None => Left(view.cells().map(|cell| (None, cell))),
                 Some(fields) => {
@@ -563,7 +583,8 @@ impl Store {
                 }
             };
             for (bookmark, cell) in remaining {
-                // A page may end before a key's first cell, or at a bookmark if keys may be split.
+                // This call may stop before a key's first cell. If `splits_keys` is set, it may also stop after any
+                // cell that has a bookmark.
                 let may_end_page =
                     if after.is_some() { splits_keys } else { cells.len() == key_start };
                 if bytes >= bytes_max && may_end_page {
@@ -759,7 +780,7 @@ impl Indexes {
         self.cells += 1;
         self.content_bytes += footprint::content(field, new);
         self.bytes += bytes_of(key, field, new);
-        // Each added cell frees a few dozen cells of garbage, so garbage cannot pile up under a steady load of writes.
+        // Free one block of garbage for each added cell, so that garbage cannot pile up under a steady load of writes.
         self.free_garbage(1);
     }
 
@@ -789,8 +810,8 @@ impl Indexes {
         whole: Option<&Cell>,
         mut on_displaced: impl FnMut(&mut Losses, &[u8], &Cell),
     ) {
-        // Subtract the key's hash sum instead of hashing each cell again. That sum includes the whole-key cell, which
-        // stays, so add its hash back.
+        // Subtract `hash_sum`, the sum of the hashes of all the key's live cells, instead of hashing each cell again.
+        // That sum includes the whole-key cell, which stays, so add its hash back.
         self.fingerprint.remove(fields.hash_sum.0);
         self.fingerprint.add(whole.map_or(0, |whole| hash_cell(key, &[], whole.as_cell_ref())));
         let first = self.displaced.len();

@@ -39,8 +39,8 @@ impl Block {
         self.bytes.extend_from_slice(name);
         self.starts[index + 1] = self.bytes.len() as u32;
         if index + 1 == BLOCK {
-            // The block is full, so drop the spare capacity. That takes a clone, because allocators keep an allocation
-            // that is shrunk by less than half.
+            // The block is full, so drop the spare capacity. `shrink_to_fit` would not free it, because allocators
+            // leave an allocation as it is if it shrinks by less than half. So clone the buffer.
             self.bytes = self.bytes.clone();
         }
     }

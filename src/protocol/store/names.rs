@@ -1,9 +1,10 @@
-//! A sorted map from the names of a key's cells, or from their sort keys (`orders`), to their *places* in the key.
+//! A sorted map from the names of a key's cells to their *places*. A place is the index of a cell within its key. The
+//! module `orders` uses the same map with sort keys instead of names.
 //!
 //! The names are stored in a sequence of short sorted vectors, like the *leaves* of a B-tree, so that an insert in the
-//! middle is cheap. A name that sorts before or after all others, as in a list push, needs no search. With a
-//! `BTreeMap`, a third of the time of such a push would be spent in the map, which descends from the root for each end
-//! that is read, and once more to insert.
+//! middle is cheap. A name that sorts before or after all others, as in a list push, needs no search. A `BTreeMap`
+//! would take a third of the time of such a push, because it descends from the root to read either end, and once more
+//! to insert.
 //!
 //! Invariant: no leaf is empty, and names ascend within leaves and from leaf to leaf.
 

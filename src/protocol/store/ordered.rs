@@ -37,7 +37,8 @@ enum Form<'a> {
 }
 
 impl<'a> Ordered<'a> {
-    /// Orders the live cells of one role, such as the fields of a hash.
+    /// Orders the live cells of one role. A cell's role says what it is in its key, such as a field of a hash or a
+    /// member of a set.
     pub(super) fn new(view: &View<'a>, by: Order, role: Role) -> Self {
         if let Some((names, cells)) =
             view.fields().and_then(|it| Some((it.cells.order(by)?, &it.cells)))
@@ -66,8 +67,8 @@ impl<'a> Ordered<'a> {
         }
     }
 
-    /// Counts the members before `point`, which is a sort key as `orders` encodes it: `prefix_bytes` bytes for the
-    /// role, the 8-byte sort number and possibly a name.
+    /// Counts the members that sort before `point`, which is a sort key as `orders` encodes it: `prefix_bytes` bytes
+    /// for the role, the 8-byte sort number and possibly a name.
     fn count_before(&self, point: &[u8], prefix_bytes: usize) -> usize {
         match &self.0 {
             Form::Few(few) => {

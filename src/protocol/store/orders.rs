@@ -6,10 +6,10 @@
 //! hashing all for the next page of a scan, takes milliseconds at 50,000 members. So a large key builds each order on
 //! the first read that needs it, and maintains it from then on.
 //!
-//! An order maps each cell's sort key to the cell's *place*, its position in the key's storage.
+//! An order maps each cell's sort key to the cell's *place*, its index in the key's storage.
 //!
-//! Invariant: an order depends only on the live values, because all replicas must choose the same members from the same
-//! random seed.
+//! Invariant: an order depends only on the live values, and not on places or on the order in which cells arrived.
+//! Commands that choose random members rely on that, because all replicas must choose the same ones from the same seed.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
@@ -33,11 +33,11 @@ pub(in crate::protocol) enum Order {
     Score,
     /// Fields of a hash and members of sets, by the hashes of their names.
     Hash,
-    /// One of [`SLICES`] consecutive parts of the order by hash. A scan of a large key sorts each part when it reaches
-    /// it.
+    /// One of [`SLICES`] consecutive ranges of the order by hash. A scan of a very large key sorts each slice only when
+    /// it reaches it.
     Slice(u8),
-    /// All live cells except list elements, by name. It also includes the markers of the key's past expiries, although
-    /// they have no value.
+    /// All live cells except list elements, by name. It also includes the *end markers*, the cells that record the
+    /// key's past expiries, although they have no value.
     Name,
 }
 
@@ -73,8 +73,8 @@ fn slice_of(hash: u64) -> u8 {
     (hash >> (HASH_BITS - SLICES.ilog2())).min(SLICES.into()) as u8
 }
 
-/// An order is dropped if it goes unread for too many changes of the key: this many, plus the number of cells that
-/// rebuilding it would visit.
+/// An order is dropped if the key changes too often without a read of that order. The limit is this many changes, plus
+/// the number of cells that rebuilding the order would visit.
 const UNREAD_CHANGES_MAX: usize = 4_096;
 
 /// A built order, with the number of cell changes since it was last read.

@@ -3,6 +3,8 @@
 //! A small key is *packed* into one byte string, its *record*. A short record is stored in a *slab*, an array of
 //! records of one size, and a long one has its own allocation. Other keys are stored unpacked. A hash table maps each
 //! key to a `Handle`, which says where its entry is.
+//!
+//! Each record is stored with a `Head`: the key's slot, which is its number in the store, and the time of its last use.
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU32;
@@ -24,13 +26,13 @@ const SIZE_STEP: usize = 8;
 
 /// The number of low bits of a handle that select the slab. There is at most one slab per record size.
 const SLAB_BITS: u32 = 7;
-// The two highest slab numbers mark entries that are stored outside the slabs. `UNPACKED` has all slab bits set, so it
-// is also their mask.
+// The two highest slab numbers name no slab. `UNPACKED` marks an unpacked entry, and `LONG` a record with its own
+// allocation. `UNPACKED` has all slab bits set, so it also serves as their mask.
 const UNPACKED: u32 = (1 << SLAB_BITS) - 1;
 const LONG: u32 = UNPACKED - 1;
 
-/// The address of an entry within its partition: its index plus one in the high bits, and its slab number in the low
-/// bits. It is valid until any entry of the partition changes.
+/// The address of an entry within its partition. The low bits are its slab number. The high bits are its index plus
+/// one, so that a handle is never zero. A handle is valid until any entry of the partition changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Handle(NonZeroU32);
 
@@ -52,12 +54,12 @@ pub(super) enum Form<'a> {
 pub(super) struct Partition {
     by_key: HashTable<Handle>,
     entries: Entries,
-    /// The store's write count at which this partition's last change is complete, for readers without the shard's lock
-    /// (`changes`).
+    /// The value that the store's write count has once this partition's last change is complete. A reader without the
+    /// shard's lock uses it to detect a write that overlapped with its read (see `changes`).
     pub(super) changed_at: u64,
 }
 
-/// The entries of a partition, in their three forms.
+/// The entries of a partition, in their three forms. `Places` is an arena whose indexes are stable.
 #[derive(Default)]
 struct Entries {
     slabs: Vec<Slab>,
@@ -213,8 +215,9 @@ impl Partition {
     /// Whether `record` can overwrite the record at `handle` in place.
     #[inline]
     pub(super) fn fits(&self, handle: Handle, record: &[u8]) -> bool {
-        // Accept a slab whose records are one size too large. Otherwise a record whose numbers vary in length would
-        // move back and forth between slabs.
+        // Also accept a slab whose record size is one `SIZE_STEP` larger than needed. A record's numbers have a
+        // variable-length encoding, so it may grow and shrink slightly with each write, and would otherwise move back
+        // and forth between two slabs.
         let sizes = record.len()..record.len() + 2 * SIZE_STEP;
         handle.slab().is_some_and(|slab| sizes.contains(&(self.entries.slabs[slab].size as usize)))
     }
@@ -227,7 +230,8 @@ impl Partition {
         }
     }
 
-    /// Adds a key that is not here yet, and returns its handle.
+    /// Adds a key that is not here yet, and returns its handle. `hash` is the key's hash, with the hasher that is
+    /// needed to hash other keys again.
     pub(super) fn insert(
         &mut self,
         hash: (u64, &FixedState),
@@ -253,8 +257,9 @@ impl Partition {
         if by_key.len() < by_key.capacity() {
             by_key.insert_unique(hash, handle, hash_of);
         } else {
-            // The table is full. Rebuild it from the entries, which include the new one, in slab order, because the
-            // table's own order would miss the cache for every key.
+            // The table is full, so build a larger one from the entries, which already include the new one. If the
+            // table grew by itself, it would rehash the keys in its own order, with a cache miss for each. Slab order
+            // reads memory sequentially.
             *by_key = HashTable::with_capacity(2 * by_key.len());
             entries.handles().for_each(|it| _ = by_key.insert_unique(hash_of(&it), it, hash_of));
         }

@@ -72,7 +72,7 @@ impl<T> Places<T> {
         Some(item)
     }
 
-    /// Frees the last block, as one step of an incremental drop. Returns false if none was left.
+    /// Frees the last block, so that a large arena can be dropped a little at a time. Returns false if none was left.
     pub(super) fn free_step(&mut self) -> bool {
         self.blocks.pop().is_some()
     }

@@ -1,8 +1,11 @@
 //! Prefetches into the CPU cache the memory that the next merges or commands will touch.
 //!
-//! Finding a cell follows up to six pointers, and each is a cache miss that depends on the previous one. This module
-//! advances a group of lookups one step at a time, so that their misses overlap. It prefetches by plain reads, which
-//! `black_box` keeps the compiler from removing. It changes no data, and a wrong guess costs only time.
+//! Finding a cell follows up to six pointers. Each is a cache miss, and the CPU cannot start it before the previous one
+//! has finished. Misses of different lookups can overlap, though. So this module takes a group of lookups, follows the
+//! first pointer of all of them, then the second pointer of all of them, and so on.
+//!
+//! It prefetches by plain reads, which `black_box` keeps the compiler from removing. It changes no data, so it may
+//! guess: if it loads the wrong key or cell, that costs only time.
 
 use std::hint::black_box;
 
@@ -42,7 +45,7 @@ pub(crate) struct PrefetchHint<'a> {
 trait PrefetchTarget: Copy {
     fn key(&self) -> &[u8];
 
-    /// Returns the hash under which a large key indexes the cell.
+    /// Returns the hash of the cell's name in the hash index of a large key, or `None` if the key has no such index.
     fn hash(&self, fields: &Fields) -> Option<u64>;
 }
 
@@ -67,7 +70,7 @@ impl PrefetchTarget for PrefetchHint<'_> {
         } else if fields.live(Role::Sorted) > 0 {
             role::sorted_name(self.last)
         } else {
-            // All cells of a set member have one hash, so the origin in the name does not matter.
+            // A set member has one cell for each origin that added it. The hash ignores the origin, so any will do.
             role::set_name(self.next, Origin(0))
         };
         fields.cells.hash(name.as_bytes())
@@ -97,8 +100,8 @@ impl Store {
         }
     }
 
-    /// Prefetches the targets one group at a time, and the entries of the dot index that overwriting their cells will
-    /// touch.
+    /// Prefetches the targets, one group at a time. Overwriting a cell also updates the store's index from dots to
+    /// cells, so this prefetches the entry of each cell's present dot there too.
     fn prefetch_all(&self, mut all: impl Iterator<Item: PrefetchTarget>) {
         loop {
             let group: Group<_> = all.by_ref().take(GROUP).map(|it| (&self.reader, it)).collect();
@@ -120,13 +123,13 @@ pub(crate) fn prefetch<'a>(group: impl Iterator<Item = (&'a Reader, PrefetchHint
 
 /// Prefetches the cells that `group` identifies, and calls `on_dot` with the dot of each.
 fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) {
-    // Step 1: lock the map's partitions. Taking a lock ends the overlap, so all locks are taken first. A partition that
-    // the writer holds is skipped.
+    // Pass 1: lock the keys' partitions of the map for reading. Taking a lock makes the CPU wait for earlier reads, so
+    // take all locks before the reads that should overlap. Skip a key rather than wait for the writer or delay it.
     let locked: Group<_> = group
         .iter()
         .filter_map(|(reader, target)| Some((reader.map.try_partition(target.key())?, *target)))
         .collect();
-    // Step 2: search the partitions' hash tables, and find the entries.
+    // Pass 2: find the keys' entries in the partitions' hash tables. `guess` goes by the hash, and compares no keys.
     let handles: Group<_> =
         locked.iter().map(|((partition, hash), _)| partition.guess(*hash)).collect();
     let entries: Group<_> = locked
@@ -134,7 +137,8 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
         .zip(handles)
         .filter_map(|(((partition, _), target), handle)| Some((partition.get(handle?), *target)))
         .collect();
-    // Step 3: read the entries. A packed key is complete after this. An unpacked key may have a string, and fields.
+    // Pass 3: read the entries. A packed key is one byte string, so nothing more is loaded for it. An unpacked key
+    // points to its string (`whole`) and to its other cells (`fields`).
     let (mut records, mut cells, mut keys_with_fields) = (Group::new(), Group::new(), Group::new());
     for (entry, target) in entries {
         match entry {
@@ -150,12 +154,13 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
             }
         }
     }
-    // Step 4: read the headers of the fields.
+    // Pass 4: load each key's `Fields` struct, by reading some of its members.
     for (fields, _) in &keys_with_fields {
         black_box((fields.hash_sum, fields.member_count(), fields.cells.is_large()));
     }
-    // Step 5: find the cells. The processor looks only some 200 instructions ahead, so the names are hashed in a pass
-    // of their own, and the pass that misses the cache does no other work.
+    // Pass 5: find the cells' positions (`places`) in their keys. The CPU looks only some 200 instructions ahead, so
+    // misses overlap only if little work lies between them. Therefore hash all names first, and look them up in a
+    // second loop.
     let hashes: Group<_> = keys_with_fields
         .iter()
         .map(|(fields, target)| {
@@ -170,7 +175,7 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
             None => Some((*fields, fields.cells.len() as u32 / 2)),
         })
         .collect();
-    // Step 6: read the cells' names and values.
+    // Pass 6: read the cells' names and values.
     let named: Group<(&[u8], &Cell)> =
         places.iter().filter_map(|(fields, place)| fields.cells.at_place(*place)).collect();
     for (field, cell) in named {
@@ -179,13 +184,13 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
     }
     cells.iter().filter_map(|cell| cell.content.value()).for_each(touch);
     let Some(on_dot) = on_dot else { return };
-    // For a short packed key, take the dot of its first cell.
+    // Packed keys were not searched for the cell. For a short one, guess the first cell, and skip the long ones.
     let short = records.into_iter().filter(|it| it.0.len() <= SHORT_BYTES_MAX);
     let dots: Group<_> = short.map(|it| it.open().item(0).as_cell_ref().dot()).collect();
     dots.into_iter().chain(cells.into_iter().map(Cell::dot)).for_each(on_dot);
 }
 
-/// Loads all of a short name or value.
+/// Reads the first, middle and last byte, which brings all of a short name or value into the cache.
 #[inline]
 fn touch(bytes: &[u8]) {
     black_box((bytes.first().copied(), bytes.get(bytes.len() / 2).copied(), bytes.last().copied()));

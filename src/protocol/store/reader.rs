@@ -1,10 +1,12 @@
 //! Reads a shard's map from any thread, without the shard's lock.
 //!
 //! The cells of a write are merged one by one, so a reader could see a partial write. `Reader::undivided` and
-//! `Reader::snapshot` detect that with the store's write count, which is odd during a write of several cells, and
-//! return `None` so that the caller can try again.
+//! `Reader::snapshot` detect that as a seqlock does. The store's write count (`changes.rs`) is odd while a write of
+//! several cells is in progress. They check it before and after the read, and return `None` if the caller must try
+//! again.
 //!
-//! A lookup with `get_unless_flushed` skips the keys that an asynchronous flush has hidden but not yet deleted.
+//! An asynchronous flush hides keys at once, and deletes them later. `Map::get_unless_flushed` skips such keys, while
+//! `Map::get` still finds them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -66,8 +68,9 @@ impl Reader {
         found.filter(|_| !self.map.changes.has_multi_cell_write_after(before))
     }
 
-    /// Runs `read` so that it sees some keys as they all were at one instant. Returns `None` if another thread may have
-    /// changed one of them meanwhile. `keys` gives their stored names, and is called only if anything has changed.
+    /// Runs `read` so that it sees a set of keys as they all were at one instant. Returns `None` if another thread may
+    /// have changed one of them meanwhile. `keys` returns those keys as the store names them, and is called only if a
+    /// write has overlapped with the read.
     #[inline]
     pub(crate) fn snapshot<T, K>(
         &self,
@@ -98,7 +101,8 @@ impl Reader {
         self.text_within(&Limit::new(is_limited), key, now, read)
     }
 
-    /// Like `text`, but finds nothing if the read would exceed `limit`.
+    /// Like `text`, but with a limit on the work, because a slow read would block the writer. A read that would exceed
+    /// `limit` finds nothing and sets a flag in it. The caller then repeats the read under the shard's lock.
     #[inline]
     pub(crate) fn text_within<T>(
         &self,
@@ -110,7 +114,8 @@ impl Reader {
         match self.map.get_unless_flushed(key) {
             Some(entry) => {
                 self.usage.count_read(&entry);
-                // Fast path: a record with only a whole-key cell has no TTL and no other type, and is short.
+                // Fast path for a packed key with a single cell. It is a plain string without a TTL, and short enough
+                // for any limit.
                 if let Stored::Packed(record, _) = entry.stored()
                     && let Some(value) = record.single().and_then(|it| it.value)
                 {
@@ -155,8 +160,9 @@ impl Reader {
         self.map.get_unless_flushed(key)?.view().kind(now)
     }
 
-    /// Returns the version of `key` at this replica, which changes whenever its visible cells do. To get the version
-    /// according to the log, use [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
+    /// Returns the version of `key` at this replica, which changes whenever its visible cells do. In strong mode this
+    /// replica may be behind the log. To get the log's version, use
+    /// [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
     pub fn version(&self, key: &[u8], now: WallTime) -> Version {
         Version(
             VisibleKey::of(
@@ -177,7 +183,7 @@ impl Reader {
         self.read_key_within(None, key, now, read)
     }
 
-    /// Like `read_key`, but finds nothing if a read of the given extent would exceed the limit.
+    /// Like `read_key`, but with a limit as in `text_within`. The `Extent` says how much of the key `read` touches.
     #[inline]
     pub(in crate::protocol) fn read_key_within<T>(
         &self,
@@ -208,8 +214,8 @@ impl Reader {
         self.expired_reads.load(Ordering::Relaxed)
     }
 
-    /// Prepares a local write to a cell. Returns the key, taken from the stored entry if there is one, and the write's
-    /// causal context.
+    /// Returns what a local write by `origin` to a cell needs: an owned key, taken from the stored entry if there is
+    /// one, and the causal context, which lists the stored versions that the writer has seen.
     pub(in crate::protocol) fn prepare(
         &self,
         key: &[u8],
@@ -222,12 +228,12 @@ impl Reader {
         }
     }
 
-    /// Like `prepare`, for `content` that `writer` is about to write at `now`. If the key has expired by then, the
-    /// causal context records that the writer knew it.
-    ///
-    /// The context of a deletion also includes the writer's own last version. A replica that collects a key's tombstone
-    /// adds the dots in that context to its vector. If it had never received that version and the dot were missing
-    /// there, it would later accept the version as a new write.
+    /// Like `prepare`, for `content` that `writer` is about to write at `now`. There are two differences:
+    /// - If the key has expired by `now`, the context records that the writer knew it.
+    /// - The context of a deletion also lists the writer's own previous version, which a context normally leaves out. A
+    ///   replica may receive the tombstone without ever receiving that version. When it collects the tombstone, it adds
+    ///   the context's dots to its vector. If that version's dot were not among them, the replica would later accept
+    ///   the version as a new write, and undo the delete.
     pub(in crate::protocol) fn prepare_for(
         &self,
         key: &[u8],
@@ -236,9 +242,10 @@ impl Reader {
         writer: Origin,
         now: WallTime,
     ) -> (Key, Seen) {
-        // A context leaves out the dots of its own writer. No node has the origin 0, so a deletion leaves out none.
+        // `seen` leaves out the dots of the origin that it is given. For a deletion pass the origin 0, which no node
+        // has, so that it leaves out nothing.
         let writer = if content.value().is_some() { writer } else { Origin(0) };
-        // Fast path: the context is empty if only `writer` has written the key.
+        // Fast path: the context is empty if only the omitted origin has written the key.
         let has_only_this_writer = |entry: &Guard<'_>| match entry.stored() {
             Stored::Packed(record, _) => record.only_writer() == Some(writer),
             Stored::Unpacked(..) => false,

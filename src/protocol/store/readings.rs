@@ -1,11 +1,16 @@
 //! Decides which of two concurrent writes, if any, is lost from a reader's point of view.
 //!
-//! Merges capture pairs of conflicting cells (`losses`), and cells that a value of another type may hide (`hidden`).
-//! This module checks them against a read of the key, and turns the real losses into conflict records.
+//! While cells are merged, `losses` collects pairs of conflicting cells, and `hidden` collects cells that a value of
+//! another type may hide. Not each of those is a real loss. For example, if nodes A and B concurrently set a key to the
+//! same value, one cell is replaced, but no reader can tell. So this module compares them with what a read of the key
+//! returns, and turns only the real losses into conflict records.
 //!
-//! A read *reflects* a write if it shows the write's effect, from whichever cell. A write that is not reflected is the
-//! *loser*, even if it has the higher stamp. The *winner* is the write that the read returns instead. Each is one
-//! `Side` of a `Record`, whose `was_held` says whether this node had stored the loser before it lost.
+//! A read *reflects* a write if it shows the write's effect, whether from that write's cell or from another. A write
+//! that is not reflected is the *loser*, even if it has the higher stamp. The *winner* is the write that the read
+//! returns instead.
+//!
+//! A `Record` has a `Side` for each of the two. Its `was_held` says whether this node had stored the loser before it
+//! lost. Otherwise the loser lost on arrival.
 
 use std::collections::BTreeMap;
 
@@ -37,19 +42,21 @@ struct KeyRead<'a> {
 }
 
 impl Store {
-    /// Turns a pair of concurrent writes into the record of a loss. Returns `None` if a read shows that nothing was
-    /// lost. If the key has no cells left, the pair stands as it was captured.
+    /// Turns a pair of concurrent writes into the record of a loss. `pair` names the winner and the loser as the merge
+    /// saw them, and the read may correct that. Returns `None` if the read shows that nothing was lost. If the key has
+    /// no cells left, returns the pair unchanged.
     pub(super) fn evaluate_conflict(&self, mut pair: Record, now: WallTime) -> Option<Record> {
         let Some(entry) = self.map.get(&pair.key) else { return Some(pair) };
         let entry = &entry.view();
-        // Expiry counts as a loss only if one of the two writes has set the TTL.
+        // An expired key reads as missing, which would make the writes look lost. That is a result of this conflict
+        // only if one of the two writes has set the TTL. Otherwise read the key as if it had not expired.
         let has_ttl = pair.winner.deadline().or(pair.loser.deadline()).is_some();
         let key_read = KeyRead {
             entry,
             visible: VisibleKey::of(Some(entry), if has_ttl { now } else { BEFORE_ANY_EXPIRY }),
         };
-        // Skip a TTL that lost to a `SET` or `DEL`, if the key has a TTL again. The old TTL belonged to the replaced
-        // value, and if that value is lost, it gets a record of its own.
+        // A TTL has lost to a `SET` or `DEL`, and the key has a TTL again. That needs no record. The old TTL belonged
+        // to the replaced value, and if that value is lost, it gets a record of its own.
         if pair.loser.deadline().is_some()
             && pair.winner.field.is_whole_key()
             && entry.deadline().is_some()
@@ -57,17 +64,18 @@ impl Store {
             return None;
         }
         if key_read.reflects(&pair.loser) {
-            // Nothing is lost if another cell has the loser's effect, or if both writes show.
+            // The read shows the loser's effect. Nothing is lost if it comes from another cell, or if the read shows
+            // the winner's effect too.
             if !key_read.is_stored(&pair.loser) || key_read.reflects(&pair.winner) {
                 return None;
             }
-            // Otherwise the supposed loser hides the supposed winner, so they change roles.
+            // The read shows the supposed loser's own cell, and not the supposed winner. So the two change roles.
             std::mem::swap(&mut pair.winner, &mut pair.loser);
             pair.was_held = !pair.was_held;
         }
         pair.winner = key_read.visible_instead_of(pair.winner, &pair.loser)?;
-        // Give both sides their expiry times. The key's TTL applies to the loser too, unless the whole key was
-        // replaced.
+        // A record must not keep a value beyond its TTL, so give both sides their expiry times. The key's TTL applies
+        // to the loser too, unless the winner has replaced the whole key.
         let deadline = entry.deadline().map(WallTime);
         pair.winner.expires = deadline.or(pair.winner.expires);
         if !pair.winner.field.is_whole_key() {
@@ -78,6 +86,9 @@ impl Store {
 
     /// Checks whether a third concurrent write hides the record's winner too. If so, makes that write the winner of
     /// `record`, and returns a second record in which the former winner loses.
+    ///
+    /// For example, nodes A and B write the same hash field, and B wins. Node C writes a set to that key with a still
+    /// higher stamp, so a read shows only the set. The two records then say that A and B have each lost to C.
     pub(super) fn evaluate_winner(&self, record: &mut Record) -> Option<Record> {
         let entry = self.map.get(&record.key)?;
         let entry = &entry.view();
@@ -86,9 +97,11 @@ impl Store {
             return None;
         }
         let mut visible = key_read.visible_instead_of(record.loser.clone(), &record.winner)?;
-        // A record needs proof that the two writes were concurrent. For a hidden value that is given: a writer that had
-        // seen it could not have added another type. But a writer may have seen a delete and then created the key
-        // again, and only that writer knows. So a hidden delete counts only if this node wrote the visible value.
+        // A record needs proof that the writer of the visible value had not seen the hidden write.
+        // - If the hidden write is a value, that is certain: a writer that had seen it could not have added another
+        //   type.
+        // - If it is a delete, the writer may have seen it and then created the key again, which is no conflict. Only
+        //   that writer knows, so a hidden delete counts only if this node wrote the visible value.
         let is_concurrent =
             record.winner.has_value() || self.indexes.causality.wrote(visible.dot());
         if !is_concurrent || visible.stamp <= record.winner.stamp {
@@ -99,8 +112,8 @@ impl Store {
         Some(Record { loser, was_held: !record.was_held, ..record.clone() })
     }
 
-    /// Returns a record for each candidate that a concurrent value of another type, with a higher stamp, hides. It
-    /// reads the key once.
+    /// Returns a record for each of the `candidates` that is really hidden, by a concurrent value of another type with
+    /// a higher stamp. It reads the key once for all of them.
     pub(super) fn evaluate_hidden(&self, key: &Key, candidates: &[Candidate]) -> Vec<Record> {
         let Some(entry) = self.map.get(key).filter(|_| !key.is_internal()) else {
             return Vec::new();
@@ -123,14 +136,15 @@ impl Store {
                     seen.contains(cell.dot())
                 }
             };
-            // A delete has not lost if a writer that had seen it has created the key again.
+            // The candidate is a delete, and a writer that had seen it has created the key again. The delete has then
+            // taken effect in its turn, and has not lost.
             let is_undone = !cell.is_live()
                 && entry.cells().any(|other| other.is_live() && has_seen_candidate(&other));
             if is_undone || key_read.reflects(&loser) {
                 return None;
             }
-            // As in `evaluate_winner`, a hidden value is always concurrent with the visible one, but a hidden delete
-            // counts only if this node wrote the visible value.
+            // For the reasons given in `evaluate_winner`, a hidden delete counts only if this node wrote the visible
+            // value.
             let is_concurrent = |other: &&CellView<'_>| {
                 !has_seen_candidate(other)
                     && (cell.is_live() || self.indexes.causality.wrote(other.dot()))
@@ -176,7 +190,7 @@ impl KeyRead<'_> {
         if field.is_whole_key() {
             // A delete shows if the key does not exist.
             let Some(value) = value else { return kind.is_none() };
-            // A string that is not a number is hidden by concurrent increments.
+            // If the key also has increments, they hide a string that is not a number.
             let survives_increments =
                 entry.live(Role::Count) == 0 || number::integer(value).is_some();
             return kind == Some(Kind::Text)
@@ -186,9 +200,12 @@ impl KeyRead<'_> {
         let role = Role::of(field);
         let is_of_type = kind.map(Kind::role) == Some(role);
         let stored = entry.cell(field).and_then(|it| it.value());
+        // `value` is what the write stored in its field, and `stored` what the field has now. `None` is a delete, or
+        // for `stored` a missing cell.
         match (role, value) {
             // The marker of an expiry has no effect that a reader could miss.
             (Role::EndMarker, _) => true,
+            // A TTL shows if the key is gone, or has about the same TTL.
             (Role::Deadline, _) => {
                 let difference = stored.zip(value).map(|(stored, written)| {
                     role::deadline(stored).abs_diff(role::deadline(written))
@@ -202,10 +219,10 @@ impl KeyRead<'_> {
                 (is_of_type && self.visible.has_member(role::set_prefix_of(field)))
                     == value.is_some()
             }
-            // The removal of an element.
+            // The removal of an element shows if the read has no such element.
             (_, None) => !is_of_type || stored.is_none(),
             _ if !is_of_type => false,
-            // An origin's later count includes its earlier increments.
+            // An origin's count is a running total, so any later version of it includes this write's increments.
             (Role::Count, _) => stored.is_some(),
             // A list that was deleted and written again has its elements at other positions, so search by value.
             (Role::List, _) if entry.cell(field).is_none() => {
@@ -216,15 +233,17 @@ impl KeyRead<'_> {
         }
     }
 
-    /// Returns the write that a read shows instead of `loser`, which conflicted with `other`. Returns `None` if no
-    /// concurrent write hides the loser, as when its own writer has superseded it.
+    /// Returns the write to report as the winner: the one that a read shows instead of `loser`. `other` is the write
+    /// that `loser` conflicted with. Returns `None` if no concurrent write hides the loser, as when its own writer has
+    /// superseded it.
     fn visible_instead_of(&self, other: Side, loser: &Side) -> Option<Side> {
         let Some(kind) = self.visible.kind() else { return Some(other) };
         let is_concurrent = |cell: &CellView<'_>| {
             let ((seen, absorbed_dots), dot) = (cell.context(), loser.dot());
             let successor = Dot { seq: dot.seq.saturating_add(1), ..dot };
-            // The loser is a delete, and this cell has also beaten the deleter's next write. So the deleter had already
-            // undone its own delete, and the delete has not lost to this cell.
+            // `absorbed_dots` are the writes that this cell has beaten here. Suppose that node A deleted the key and
+            // then wrote it again, and this cell has beaten that second write too. A had then already undone its own
+            // delete, so the delete has not lost to this cell.
             let is_rewritten = loser.content.value().is_none() && absorbed_dots.contains(successor);
             cell.dot().origin != dot.origin && !seen.contains(dot) && !is_rewritten
         };
@@ -241,8 +260,8 @@ impl KeyRead<'_> {
                 .find(can_be_winner)
                 .map(side_of);
         }
-        // The loser is gone, so `other` has won. But if `other` deleted the key and its writer then wrote the loser's
-        // element again, that element is what a read shows.
+        // The loser's cell is gone, so `other` has won, with one exception. Suppose that `other` deleted a hash, and
+        // its writer then set the loser's field again. A read shows that new value, so it is reported as the winner.
         let is_delete = other.field.is_whole_key() && other.content.value().is_none();
         let rewritten = self.entry.cell(&loser.field).filter(|it| is_delete && can_be_winner(it));
         let rewritten = rewritten.filter(|it| it.dot().origin == other.stamp.origin);

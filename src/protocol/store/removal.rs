@@ -20,12 +20,13 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 impl Store {
     /// Removes the tombstone at `dot`, or returns `None` if it is not stored.
     ///
-    /// For the delete of a whole key or an end marker, returns the versions that the tombstone had beaten, as far as
-    /// its causal context lists them. For any other tombstone the result is empty, because its context also lists cells
-    /// that it does not delete, such as the whole-key cell.
+    /// If the tombstone deletes a whole key or is an end marker, returns the dots of the versions that it had beaten,
+    /// so that the caller can remember them as superseded. They are taken from its causal context, and from the
+    /// versions that have lost to it here. For any other tombstone the result is empty. The context of a hash field's
+    /// tombstone, for example, also lists the key's whole-key cell, which it has not beaten.
     ///
-    /// The dot is not added to the displaced dots, which are for the deltas being sent: the caller guarantees that no
-    /// peer still needs the tombstone.
+    /// When a merge overwrites a cell, the store lists its dot for the deltas that are being sent. This function does
+    /// not, because the caller guarantees that no peer still needs the tombstone.
     pub(in crate::protocol) fn collect(&mut self, dot: Dot) -> Option<Seen> {
         if !self.indexes.tombstones.contains(&dot) {
             return None;
@@ -34,6 +35,8 @@ impl Store {
         let location =
             self.indexes.index.location(dot).expect("a tombstone that is kept is in the index");
         let key = self.key_at(location.slot).expect("the index names only kept keys");
+        // Fast path: remove the tombstone of a single element from a packed key, without unpacking the key. It is not
+        // used while a flush is in progress, because it does not update the flush's key counts.
         let in_place = !self.is_flushing();
         let mut locked = self.map.lock(&mut self.slots, &key);
         let is_last = true;
@@ -43,7 +46,8 @@ impl Store {
         let mut entry = locked.unpack();
         let field = entry.find(dot, location.place).map(|(field, _)| Field::new(field));
         let field = field.expect("the index names only cells that are kept");
-        // Removing a tombstone changes no value, so of the per-key totals only those of a flush in progress can change.
+        // Removing a tombstone changes no value. The only key counts that it can change are those of a flush in
+        // progress, which counts the live keys that are newer than the flush.
         let post_flush = self.indexes.flush_marks.post_flush(&entry.view(), entry.slot);
         if let Some(old) = entry.take(&field, &mut self.indexes.index) {
             self.indexes.remove_cell(&key, &field, old.as_cell_ref());
@@ -56,7 +60,7 @@ impl Store {
         Some(beaten)
     }
 
-    /// The tombstones of a key that a version of a cell would lose to.
+    /// Returns the dots of the key's tombstones that would beat this version of a cell, if it were merged.
     pub(in crate::protocol) fn covering_tombstones(
         &self,
         stamp: Stamp,
@@ -131,7 +135,7 @@ impl Store {
         matches!(merged, Merged::Won { .. } | Merged::Ended { .. })
     }
 
-    /// Recomputes the fingerprint, and each key's share of it, from the stored cells.
+    /// Recomputes the fingerprint, and each key's part of it, from the stored cells.
     pub(in crate::protocol) fn recompute_fingerprint(&mut self) {
         let (mut fingerprint, mut reserved) = (Fingerprint::default(), Fingerprint::default());
         for slot in 0..self.slots() {

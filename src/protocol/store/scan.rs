@@ -1,9 +1,15 @@
 //! The order in which `SCAN` returns keys, which is the same at every node.
 //!
-//! Keys are ordered by a fixed hash, their *position*, and a cursor names a position. It therefore stays valid at
-//! another replica, after a restart and after a resync. The hash's first byte is the key's partition in the map, so a
-//! *page* of results costs a pass over 1/256 of the keys, and no index has to be kept. Pages grow with the store to pay
-//! for that pass.
+//! Keys are ordered by a fixed hash of their names, called their *position*. A cursor encodes the position at which to
+//! continue, so it stays valid at another replica, after a restart and after a resync.
+//!
+//! No index is kept for this order. The store's map is divided into 256 *partitions* (unrelated to shards), and a
+//! position's top 8 bits are the number of the key's partition. To find the next keys, one call hashes all keys of the
+//! cursor's partition and takes those with the lowest positions from the cursor on. It goes on to the next partitions
+//! if it needs more. The keys that one call returns are a *page*.
+//!
+//! A larger store returns larger pages, so that the hashing per returned key stays bounded. With a million keys, for
+//! example, a call hashes about 3,900 keys and returns about 120.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -16,26 +22,26 @@ use super::{Kind, SKIPPED_SLOTS_MAX, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::WallTime;
 
-/// The low bits of a cursor, which a partitioned cluster uses for the shard.
+/// How many low bits of a cursor are left free for the shard's number, which a cluster with `--shards` puts there.
 pub(in crate::protocol) const CURSOR_SHARD_BITS: u32 = 8;
 
-/// The bits of a position. With `CURSOR_FORMAT_BIT` and the shard, a cursor has the 53 bits that JavaScript clients can
-/// represent.
+/// The number of bits in a position. Together with `CURSOR_FORMAT_BIT` and the shard's bits, a cursor has 53 bits, the
+/// most that a JavaScript client can represent exactly.
 const POSITION_BITS: u32 = 44;
 
 /// The top bits of a position, which are the number of the key's partition.
 const PARTITION_BITS: u32 = u8::BITS;
 
-/// A bit that is set in every cursor but 0. A cursor without it is from release 0.2.0, and restarts the scan of this
-/// store.
+/// A bit that is set in every cursor but 0. Cursors of release 0.2.0 have another format and lack this bit. With such a
+/// cursor, the scan of this store starts over.
 const CURSOR_FORMAT_BIT: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
 
-/// Each page costs a pass over its partition. So pages grow until a partition takes about this many, unless the
-/// caller's `count_max` keeps them smaller.
+/// Every page hashes all keys of its partition. To limit that work, pages are made so large that about this many of
+/// them list a whole partition, unless the caller's `count_max` keeps them smaller.
 const PAGES_PER_PARTITION: usize = 32;
 
-/// Skipping this many deleted keys costs as much as decoding one key to find that it is invisible, as when it has
-/// expired.
+/// A call may skip about `SKIPPED_SLOTS_MAX` keys that clients cannot see, such as expired ones. Each of those has to
+/// be decoded. A deleted key is much cheaper to skip, so this many deleted keys count as one.
 const DELETED_PER_INVISIBLE: usize = 16;
 
 /// A point in the order of keys: the top bits of a key's hash.
@@ -82,8 +88,8 @@ impl Position {
 }
 
 impl Store {
-    /// Returns the next `count` keys that are visible at `now`, from a position on. A large store returns more, up to
-    /// `count_max`. A page has fewer if it has to skip many deleted or invisible keys.
+    /// Returns the first `count` keys at or after the position `from` that are visible at `now`. A large store returns
+    /// more, up to `count_max`. A page has fewer if it has to skip many deleted or invisible keys.
     pub(in crate::protocol) fn page(
         &self,
         from: Position,
@@ -91,7 +97,7 @@ impl Store {
         count_max: usize,
         now: WallTime,
     ) -> Page {
-        // The page ends before `end`. It is `END` until the page is full.
+        // `end` is the first position after the page. It stays `END` until the page is full.
         let (mut keys, mut end, mut skipped) = (Vec::new(), Position::END, 0);
         for number in from.partition()..=u8::MAX {
             let Some(partition) = self.map.partition_by_number(number) else { continue };
@@ -122,8 +128,9 @@ impl Store {
                     .map(|(key, kind)| (position, key, kind));
                 skipped += usize::from(visible.is_none());
                 if visible.is_some() && keys.len() >= count {
-                    // The first key too many ends the page. Keys with its position all go to the next page, unless that
-                    // position is `from`, because every page must advance.
+                    // This key is one too many, so the page ends at its position. Several keys can have the same
+                    // position, and a cursor cannot separate them, so all of them go to the next page. But if that
+                    // position is `from`, the scan would never advance. This page then takes all of them.
                     end = end.min(position.max(Position(from.0 + 1)));
                 }
                 keys.extend(visible);

@@ -9,7 +9,8 @@ use super::last_use::LastUse;
 /// The size of a block: one that allocators do not round up, and small, as a store has thousands of slabs.
 const BLOCK_BYTES: usize = 8_192;
 
-/// A block is zeroed this many bytes at a time, so that the memory for the next records is in the cache.
+/// A block is zeroed at most this many bytes at a time, so that the zeroed memory is still in the CPU cache when the
+/// next records are written to it.
 const AHEAD_BYTES: usize = 2_048;
 
 /// The metadata that is stored with a record.

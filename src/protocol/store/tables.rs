@@ -16,7 +16,7 @@ const SPLIT_AT: usize = if cfg!(test) { 8 } else { 7_168 };
 /// A power of two, so that a mask selects the part.
 const PARTS: usize = if cfg!(test) { 4 } else { 256 };
 
-/// A hash table of places. It stores no names: callers compare them through the places.
+/// A hash table of places. It stores no names, so a lookup must compare the name of the cell at each candidate place.
 #[derive(Clone)]
 pub(super) struct NameIndex {
     /// One table, or `PARTS` after the split.

@@ -56,7 +56,7 @@ pub(in crate::protocol) fn merged(
 type History = Vec<(Stamp, u64, CellWrite)>;
 
 /// Generates up to 40 writes, each of up to three cells, over three keys. The field 0 stands for the whole-key cell. A
-/// write's Lamport counter may `jump`, as if its origin had received other writes.
+/// write's Lamport counter may skip `jump` values, as if its origin had received other writes.
 fn histories() -> impl Strategy<Value = History> {
     let content = prop_oneof![
         1 => Just(Content::Tombstone),
@@ -250,7 +250,8 @@ proptest! {
         let mut collected = BTreeSet::<(Key, Stamp)>::new();
         for (written, (collects, choice)) in history.iter().zip(choices) {
             let (stamp, seq, cell) = written.clone();
-            // Skip writes that a collected tombstone may have covered, which a real cluster would not deliver.
+            // A real cluster collects a tombstone only once no write that it superseded can still arrive. So after a
+            // key has had a tombstone collected, admit only a write that creates the key anew, with a greater stamp.
             let is_this_key = |key: &Key| *key == cell.key;
             let recreates_key = model.keys().all(|(key, _)| !is_this_key(key))
                 && collected.iter().all(|(key, deleted)| !is_this_key(key) || *deleted < stamp);
@@ -294,7 +295,7 @@ proptest! {
         }
     }
 
-    /// A version is reported as a conflict's loser exactly if the winner's writer had not seen it.
+    /// A merge reports a version as the loser of a conflict exactly if the winner's writer had not seen that version.
     ///
     /// Three nodes write, and receive each other's writes in any order, or never.
     #[test]
@@ -329,7 +330,8 @@ pub(super) fn recomputed_fingerprint(store: &Store) -> Fingerprint {
     fingerprint
 }
 
-/// A node that writes one key. It tracks the field and the exact causal past of each write that it has merged.
+/// A node that writes one key. For each write that it has merged, it also keeps the write's exact *causal past*: the
+/// dots of all writes that its writer had seen. The store's own, compact record of that (`seen`) is tested against it.
 struct Writer {
     store: Store,
     origin: Origin,
@@ -367,8 +369,11 @@ impl Writer {
         Ok((stamp, self.seq, cell, past))
     }
 
-    /// Merges a write, and checks the reported conflicts against its exact causal `past`. If the test writes fields, a
-    /// causal context may include too much, so the store may miss a conflict, but must not invent one.
+    /// Merges a write, and checks the reported conflicts against its exact causal `past`.
+    ///
+    /// Without `with_fields`, all writes go to the whole key, and the store must report exactly the real conflicts.
+    /// With it, a cell's `seen` may include writes that its writer had not seen. The store may then miss a conflict,
+    /// but must not invent one.
     fn receive(
         &mut self,
         stamp: Stamp,

@@ -1,9 +1,11 @@
 //! Tracks when each key was last used, queues reads to report to the peers, and samples keys for eviction.
 //!
-//! Every replica sees every write, but only one sees a read. A read is therefore queued to be reported to the peers. It
-//! then counts at all replicas as a use `LEASE_MILLISECONDS` in the future: a *lease*. Further reads queue the key
-//! again only when half of the lease has passed. So a popular key costs two reports a second, and never looks idle
-//! while a report is in flight.
+//! Eviction should spare keys that are in use. Every replica sees every write, but if clients read key K only at node
+//! A, then K looks idle at node B. So A queues K, and reports it to its peers.
+//!
+//! To keep reports rare, a reported read gives the key a *lease*: A and B record its last use as `LEASE_MILLISECONDS`
+//! (1 s) in the future. A queues K again only for a read in the second half of the lease, or later. So a popular key
+//! costs two reports a second, and its lease at B is still running while the next report is in flight.
 //!
 //! Recency affects only which keys a node proposes to evict. It is not persisted, and reports may be lost.
 
@@ -55,14 +57,15 @@ impl Recency {
         Some(self.0.clock.load(Relaxed)).filter(|now| *now != 0).map(|now| now as u32)
     }
 
-    /// Counts a read as a use. It also queues the key for a report, unless the queue is full or more than half of a
-    /// lease remains.
+    /// Counts a read as a use. If at most half of a lease remains, queues the key for a report and renews the lease.
+    /// While the queue is full, only records the use at this replica.
     #[inline]
     pub(super) fn count_read(&self, entry: &Guard<'_>) {
         let Some(now) = self.now() else { return };
         let entry = entry.stored();
         if self.0.bytes_left.load(Relaxed) == 0 {
             entry.last_use().touch(now);
+        // `idle` is 0 at the start of a lease, and reaches `LEASE_MILLISECONDS` at its end.
         } else if entry.last_use().idle(now) > LEASE_MILLISECONDS / 2 {
             self.queue(entry, now);
         }
@@ -76,8 +79,8 @@ impl Recency {
         }
     }
 
-    /// Queues a key for the next report and gives it a lease. If another thread has filled the queue meanwhile, the
-    /// read counts only here.
+    /// Queues a key for the next report and gives it a lease. If another thread has filled the queue meanwhile, only
+    /// records the use at this replica.
     fn queue(&self, entry: Stored<'_>, now: u32) {
         let mut reads = self.0.reads.lock();
         let bytes_left = self.0.bytes_left.load(Relaxed);
@@ -108,8 +111,8 @@ impl Reader {
         self.usage.now().is_some()
     }
 
-    /// Takes the keys to report as read, and makes room for about `bytes_max` bytes of further ones.
-    /// A read that finds no room counts only here, and the key's next read tries again.
+    /// Takes the queued keys for a report, and lets the queue accept about `bytes_max` bytes of keys until the next
+    /// call. A read that finds the queue full is not reported, but the key's next read tries again.
     pub(crate) fn take_reads(&self, bytes_max: usize) -> Vec<Key> {
         let mut reads = self.usage.0.reads.lock();
         self.usage.0.bytes_left.store(bytes_max, Relaxed);

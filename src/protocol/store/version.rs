@@ -1,12 +1,16 @@
 //! One stored version of a cell, and the rules for which of two versions wins.
 //!
-//! A version's *causal context* has two parts. `seen` has the dots that its writer had seen, and travels with the
-//! version. `absorbed_dots` has the dots of further versions that it has beaten at this replica. The next write to the
-//! cell here lists both parts as seen, so that it supersedes all those versions too.
+//! A version's *causal context* lists the other versions of the cell that it supersedes, and has two parts. `seen` has
+//! the dots that its writer had seen, and is sent to peers with the version. `absorbed_dots` has the dots of further
+//! versions that lost to it at this replica. The next write to the cell here lists both parts as seen.
 //!
-//! A version's *provenance* is the data that many cells have in common: its origin, its epoch, the high halves of its
-//! counters, and its causal context, which is usually empty. Cells share one allocation of it, which keeps each at 32
-//! bytes.
+//! Example: nodes A and B write one key concurrently, and B's version wins. At node C, B's version then *absorbs* the
+//! dot of A's. If a client now overwrites the key at C, the new version lists both dots as seen, so no replica takes it
+//! for a conflict with A's write.
+//!
+//! To keep a `Cell` at 32 bytes, the data that many cells have in common is in a `Provenance`, which they share through
+//! an `Arc`. That is the origin, the epoch, the upper 32 bits of the Lamport counter and of the sequence number, and
+//! the causal context, which is usually empty.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,14 +32,14 @@ const SHARED_MAX: usize = 1_024;
 /// A version of a cell. It takes 32 bytes, and so does an `Option<Cell>`.
 #[derive(Clone, Debug)]
 pub(super) struct Cell {
-    /// The low halves of its Lamport counter and its sequence number.
+    /// The lower 32 bits of its Lamport counter and of its sequence number. The upper bits are in `provenance`.
     low: (u32, u32),
     pub(super) content: Content,
     provenance: Arc<Provenance>,
 }
 
-/// A borrowed version of a cell, without its causal context. It may come from a `Cell`, or from the bytes of a packed
-/// key (`record`).
+/// A borrowed version of a cell, without its causal context. It may come from a `Cell`, or from a key that is stored
+/// packed into bytes (see `record`).
 #[derive(Clone, Copy)]
 pub(super) struct CellRef<'a> {
     pub(super) stamp: Stamp,
@@ -82,11 +86,12 @@ impl<'a> CellRef<'a> {
 struct Provenance {
     origin: Origin,
     epoch: Epoch,
-    /// The high halves of the Lamport counter and the sequence number.
+    /// The upper 32 bits of the Lamport counter and of the sequence number.
     high: (u32, u32),
     /// The dots that the version's writer had seen.
     seen: Seen,
-    /// The dots of further versions that this one has beaten here. The next write to the cell lists them as seen.
+    /// The dots of further versions that lost to this one at this replica. The next write to the cell lists them as
+    /// seen.
     absorbed_dots: Seen,
 }
 
@@ -173,9 +178,9 @@ impl Cell {
         Self::with_provenance(new.stamp, new.seq, new.content.clone(), Arc::clone(&self.provenance))
     }
 
-    /// Copies the value into the buffer of the `former` value, if that has the same size and is unshared, and frees the
-    /// new buffer instead. The allocator then gets back the block that it has just handed out, so its next block is
-    /// still in the cache.
+    /// An optimization for overwrites. If the `former` value has the same size and no other owner, copies the new value
+    /// into the former's buffer, and frees the new buffer instead of the old one. The new buffer was only just
+    /// allocated and is still in the CPU cache, which helps the next allocation that gets it.
     #[inline]
     pub(super) fn reuse_buffer(&mut self, former: Content) {
         if let (Content::Value(value), Content::Value(mut former)) = (&mut self.content, former)
@@ -214,7 +219,7 @@ impl Cell {
         &self.provenance.seen
     }
 
-    /// Returns the dots of the further versions that this one has beaten here.
+    /// Returns the dots of the further versions that lost to this one at this replica.
     pub(super) fn absorbed_dots(&self) -> &Seen {
         &self.provenance.absorbed_dots
     }
@@ -244,14 +249,16 @@ impl Cell {
         [self.seen(), self.absorbed_dots()]
     }
 
-    /// Returns the stamp that a later `SET`, `DEL` or end marker must exceed to supersede this cell. That is the cell's
-    /// own stamp, except for a count, where it is the stamp of the first increment that the count includes.
+    /// Returns the stamp that a later `SET`, `DEL` or end marker (the record that a key has expired) must exceed to
+    /// supersede this cell. That is normally the cell's own stamp. For a count, it is the stamp of the first increment
+    /// that the count includes.
     pub(super) fn start_stamp(&self, role: Role) -> Stamp {
         role::floor(role, self.stamp(), &self.content)
     }
 
-    /// Lets this stored version compete with `new`. Returns the result of the merge if this version is the same or
-    /// wins, in which case it absorbs `new`. Returns `None` if `new` wins.
+    /// Compares this stored version with the arriving version `new`. Returns `None` if `new` wins, and leaves it to the
+    /// caller to store it. Otherwise returns the result of the merge: `Known` if both are the same version, or `Lost`
+    /// after this version has absorbed `new`.
     pub(super) fn merge_if_stored_wins(
         &mut self,
         new: &Self,
@@ -264,15 +271,16 @@ impl Cell {
         }
         self.wins_over(new, role, field).then(|| {
             let concurrent_with = self.absorb_loser(new, causality);
-            // A losing version of a set member loses no data, and neither does one of an end marker, which only records
-            // that the key expired. So these are no conflicts.
+            // Report no conflict for a set member or an end marker, because no value is lost. Their versions only say
+            // whether the member is present, or that the key has expired.
             let is_loss = !matches!(role, Role::Set | Role::EndMarker);
             Merged::Lost { concurrent_with: concurrent_with.filter(|_| is_loss) }
         })
     }
 
     /// Whether this version of a cell wins over `other`. The higher stamp wins, except in a set, where an add survives
-    /// a removal that had not seen it. A set member has one cell for each origin that added it, its *owner*.
+    /// a removal that had not seen it. A set member has a separate cell for each origin that added it, and that origin
+    /// is the cell's owner.
     pub(super) fn wins_over(&self, other: &Self, role: Role, field: &[u8]) -> bool {
         let owner = match role {
             Role::Set => role::member(field).map(|(_, owner)| owner),
@@ -284,8 +292,9 @@ impl Cell {
         }
     }
 
-    /// Returns the sort key for versions of a set member that `owner` added. The version that is or has seen the later
-    /// add wins, then a removal, then the greater stamp.
+    /// Returns the sort key for versions of a set member that `owner` added; the greater key wins. Versions compare
+    /// first by `latest_seq_of`. On a tie a removal wins, and then the greater stamp. So a removal that had seen the
+    /// owner's add number 5 beats that add, and loses to add number 6.
     fn set_precedence(&self, owner: Origin) -> (u64, bool, Stamp) {
         (self.latest_seq_of(owner), !self.is_live(), self.stamp())
     }
@@ -308,7 +317,8 @@ impl Cell {
             || self.seen().contains(other.dot())
     }
 
-    /// Returns `other` as a conflict's loser, unless the writer of this version had seen it.
+    /// Called when this version replaces `other`. Returns `other` as the loser of a conflict, unless the writer of this
+    /// version had seen it. `late` has the dots of this replica's late writes, if it has any.
     #[inline]
     pub(super) fn concurrent_loser(
         &self,
@@ -340,7 +350,8 @@ impl Cell {
         absorbed_dots.forget(own_dot, seen);
     }
 
-    /// Absorbs a losing version. Returns this version's stamp if the two were concurrent.
+    /// Absorbs a version that arrives now and loses to this one. Returns this version's stamp if the two were
+    /// concurrent.
     pub(super) fn absorb_loser(
         &mut self,
         loser: &Self,

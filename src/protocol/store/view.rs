@@ -1,9 +1,14 @@
-//! Reads the cells of a key in the same way, whether it is *packed* into one byte string (`record`) or not (`entry`).
+//! Reads the cells of a key, whichever of its two forms it has. A small key is *packed* into one byte string
+//! (`record`), and any other is unpacked, as structs (`entry`).
 //!
-//! A key may have a *whole-key cell*, which holds a string or a delete, a deadline, and *end markers*, which record
-//! past expiries. Its other cells are *elements*: the parts of its value. An element's `Role` gives its type. A counter
-//! has one `Count` for each origin that incremented it, a set member one *add* for each origin that added it, and a
-//! stream's cells have the role `Other`. A cell is *live* unless it is a tombstone.
+//! A key can have three kinds of cells that apply to all of it, which `record` calls *controls*:
+//! - the *whole-key cell*, with the empty field, which stores a string or a delete of the key;
+//! - the deadline, at which the key expires;
+//! - *end markers*, which record that the key has expired in the past.
+//!
+//! Its other cells are *elements*: the parts of its value, such as hash fields. An element's `Role` gives its type. A
+//! counter has one `Count` for each origin that incremented it, and a set member one *add* for each origin that added
+//! it. A stream's cells have the role `Other`. A cell is *live* unless it is a tombstone.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -27,7 +32,7 @@ pub(super) enum View<'a> {
     Unpacked(&'a Entry),
 }
 
-/// One cell with its name.
+/// One cell with its field, which some functions call its name.
 #[derive(Clone, Copy)]
 pub(super) enum CellView<'a> {
     Packed(PackedCell<'a>),
@@ -56,13 +61,14 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The fields of an unpacked key.
+    /// Returns the cells of an unpacked key other than its whole-key cell. `None` if there are none, or the key is
+    /// packed.
     #[inline]
     pub(super) fn fields(&self) -> Option<&'a Fields> {
         if let Self::Unpacked(entry) = self { entry.fields.as_deref() } else { None }
     }
 
-    /// How many cells have a field, tombstones included.
+    /// How many cells the key has besides its whole-key cell, tombstones included.
     pub(super) fn field_count(&self) -> usize {
         match self {
             Self::Packed(record) => record.len() - usize::from(self.whole().is_some()),
@@ -90,7 +96,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// How many members a set has.
+    /// How many members a set has. A member that several origins have added counts once.
     #[inline]
     pub(super) fn member_count(&self) -> usize {
         match self {
@@ -113,7 +119,8 @@ impl<'a> View<'a> {
         self.live_elements() > 0 || self.string().is_some()
     }
 
-    /// Returns the sum of the hashes of the live cells, the key's share of the fingerprint, if the key stores one.
+    /// Returns the sum of the hashes of the live cells, which is what the key adds to the store's fingerprint. `None`
+    /// if the key does not store that sum.
     #[inline]
     pub(super) fn hash_sum(&self) -> Option<Fingerprint> {
         match self {
@@ -126,6 +133,7 @@ impl<'a> View<'a> {
     #[inline]
     pub(super) fn whole(&self) -> Option<CellView<'a>> {
         match self {
+            // Among the controls, `Role::Other` selects the whole-key cell.
             Self::Packed(record) => record.control(Role::Other).map(CellView::Packed),
             Self::Unpacked(entry) => Some(CellView::Unpacked(&[], entry.whole.as_ref()?)),
         }
@@ -150,6 +158,7 @@ impl<'a> View<'a> {
         value.map(role::deadline)
     }
 
+    /// Returns the cell with this field. The empty field selects the whole-key cell.
     #[inline]
     pub(super) fn cell(&self, field: &[u8]) -> Option<CellView<'a>> {
         match self {
@@ -165,7 +174,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the cell with this dot. `place` is its position in a large key, as the dot index has it.
+    /// Returns the cell with this dot. `place` is the position that the store's dot index has for the cell. Only a
+    /// large key uses it.
     #[inline]
     pub(super) fn find(&self, dot: Dot, place: u32) -> Option<CellView<'a>> {
         match self {
@@ -191,7 +201,8 @@ impl<'a> View<'a> {
         Right(self.unpacked_range(role).filter(|(_, cell)| cell.is_live()).map(unpacked))
     }
 
-    /// The names and values of the live fields of a hash, or of the members of a set or sorted set.
+    /// The names and values of the live fields of a hash, or of the members of a set or sorted set. A set member
+    /// appears once for each of its adds.
     #[inline]
     pub(super) fn named(
         &self,
@@ -200,7 +211,8 @@ impl<'a> View<'a> {
         if let Self::Packed(record) = self {
             return Left(record.iter_live(role).map(|it| (it.stem, it.value.unwrap_or_default())));
         }
-        // The *stem* is the name as the client knows it, without the role's byte and the adding origin.
+        // A cell's field also has a byte for the role and, in a set, the origin that added the member. The `stem` is
+        // the name without these, as the client knows it.
         let stem = move |field| {
             if role == Role::Set { SplitField::of(field).stem } else { role::name(field) }
         };
@@ -214,6 +226,7 @@ impl<'a> View<'a> {
     fn unpacked_range(&self, role: Role) -> Range<'a> {
         let (from, to) = role.range();
         let cells = self.fields().filter(|it| it.live(role) > 0).map(|fields| {
+            // A list can usually be read from its own order of elements. Everything else is a range of fields.
             let list_elements =
                 (role == Role::List).then(|| fields.cells.elements(fields.live(role)));
             let by_name = || fields.cells.range(Bound::Included(&from), Bound::Excluded(&to));
@@ -252,7 +265,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// An entry with at least the cells that a version of `field` could lose to.
+    /// Returns an unpacked entry with at least the cells that could beat a new write to `field`: the stored cell of
+    /// that field, and the controls. For a packed key, only these are unpacked.
     pub(super) fn competitors(&self, field: &[u8]) -> Cow<'a, Entry> {
         match self {
             Self::Packed(record) => Cow::Owned(record.unpack_competitors(field)),
@@ -260,8 +274,12 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the causal context for a write by `origin` to `field`: the dots of the stored version, and of the cells
-    /// that the write supersedes or could be superseded by, together with their own contexts.
+    /// Returns the causal context for a new write by `origin` to `field`. Other replicas use it to tell the cells that
+    /// the writer had seen from concurrent ones.
+    ///
+    /// It has the dots of the cells that the write competes with, and the contexts of those cells. A write that
+    /// supersedes the key's older cells (`covers_older_cells`), such as a `SET` or `DEL`, competes with all cells. Any
+    /// other competes with the stored cell of its field, and with the whole-key cell.
     pub(super) fn seen(&self, field: &Field, origin: Origin) -> Seen {
         let mut seen = Seen::default();
         if role::covers_older_cells(field) {
@@ -271,9 +289,9 @@ impl<'a> View<'a> {
             self.cell(field).inspect(|cell| cell.add_to(&mut seen, origin));
         }
         if self.has_end_markers() {
-            // Record in the context up to which time the writer knows of the key's expiries. An end marker spares such
-            // a write, so the write has the same effect at a replica that still has the marker and at one that has
-            // collected it.
+            // The key has expired before, so record the latest expiry that the writer knows of. An end marker
+            // supersedes older cells, but not those whose writer knew of its expiry. The write then has the same effect
+            // at a replica that still has the marker as at one that has collected it.
             for (deadline, cell) in self.end_markers() {
                 let (of_writer, absorbed_dots) = cell.context();
                 seen.insert_expired_until(
@@ -281,7 +299,8 @@ impl<'a> View<'a> {
                 );
             }
         }
-        // A write implies its origin's earlier writes, so drop that origin's entry.
+        // A writer has always seen its own earlier writes, so the context need not list them. This removes the entry of
+        // `origin`, whatever its `seq`.
         seen.forget(Dot { origin, seq: 0 }, &Seen::default());
         seen
     }
@@ -333,8 +352,8 @@ impl<'a> CellView<'a> {
         self.as_cell_ref().dot()
     }
 
-    /// Returns the causal context: the dots that the cell's writer had seen, and those of the further versions that the
-    /// cell has beaten here.
+    /// Returns both parts of the causal context: the dots that the cell's writer had seen, and the `absorbed_dots`.
+    /// Those are the dots of further versions, which lost to this cell when this replica merged them.
     #[inline]
     pub(super) fn context(&self) -> (Cow<'a, Seen>, Cow<'a, Seen>) {
         match self {

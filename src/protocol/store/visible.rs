@@ -4,8 +4,15 @@
 //! collecting a tombstone changes nothing. If concurrent writes have left live cells of several types, the type of the
 //! cell with the greatest stamp is visible, and the others stay hidden.
 //!
-//! A counter is an optional *base* string plus one *count* for each origin that has incremented it. A set member has
-//! one *add* for each origin that added it. `Kind::Text` is a string or a counter, and `Kind::Other` a stream.
+//! The *whole-key cell*, whose field is empty, stores a string. The other values consist of *elements*, which are cells
+//! with a field. An element's `Role` gives its type, and `model::role` describes the encodings.
+//!
+//! - A counter is an optional *base* string plus one *count* for each origin that has incremented it.
+//! - A set member has one *add* for each origin that added it.
+//! - A key's TTL is stored in one more cell, as its *deadline*.
+//!
+//! `Kind::Text` is a string or a counter, and `Kind::Other` a stream. A `View` is all cells of a key, which the store
+//! keeps either *packed* into one byte string, or unpacked.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -60,7 +67,7 @@ impl Kind {
         }
     }
 
-    /// Returns the role of this type's cells that have a field.
+    /// Returns the role of this type's elements. For `Text`, those are a counter's counts.
     pub(super) fn role(self) -> Role {
         match self {
             Self::Text => Role::Count,
@@ -132,7 +139,8 @@ impl View<'_> {
         let stamps = self.cells().filter(CellView::is_live).filter_map(|cell| match cell.field() {
             field if field.is_whole_key() => (kind == Kind::Text).then(|| cell.stamp()),
             field if Role::of(&field) != kind.role() => None,
-            // A fold raises the stamp of a count that it merges, so use the stamp of the last increment.
+            // A fold rewrites the counts that it merges under a higher stamp. That must not change which type is
+            // visible, so use the stamp of the last increment by a client.
             _ if kind == Kind::Text => {
                 Some(role::last_increment_stamp(&cell.unpack().content, cell.stamp()))
             }
@@ -171,11 +179,16 @@ impl<'a> VisibleKey<'a> {
         self.leftover?.deadline().map(WallTime)
     }
 
-    /// Returns the time for the *end marker* of a write that recreates this key. That cell records the key's expiry,
-    /// and supersedes the cells whose writers did not know of an expiry at that time or later.
+    /// Returns the time to record in the *end marker* when a write recreates this expired key.
     ///
-    /// The time is the key's deadline, raised above every expiry that the writers of the remaining cells knew of,
-    /// because their clocks may have been ahead. Tombstones do not count, as replicas collect them at different times.
+    /// An end marker is a cell that says that the key expired at that time. It must supersede the key's old cells, but
+    /// not the writes of other nodes that recreate the key concurrently. To tell them apart, each cell records the time
+    /// up to which its writer knew of the key's expiries (`expired_until`). A marker supersedes only cells for which
+    /// that time is below its own.
+    ///
+    /// Normally the marker's time is the key's deadline. But an old cell's `expired_until` may be as late or later, if
+    /// its writer's clock was ahead. The cell would then survive, so the time is raised just above the greatest such
+    /// value. Tombstones are ignored here, because replicas collect them at different times.
     pub(in crate::protocol) fn end_marker_time(&self) -> WallTime {
         let cells = self.leftover.into_iter().flat_map(View::cells).filter(CellView::is_live);
         let known_until = cells.map(|cell| {
@@ -187,7 +200,7 @@ impl<'a> VisibleKey<'a> {
         after_known.max(self.leftover_deadline()).unwrap_or_default()
     }
 
-    /// Returns a number that changes whenever the visible cells do.
+    /// Returns the number that `WATCH` compares. It changes whenever the visible cells do.
     pub(in crate::protocol) fn version(&self) -> u64 {
         let Some(entry) = self.entry else { return 0 };
         let add = |sum: u64, cell: CellView<'_>| sum.wrapping_add(cell.as_cell_ref().watch_hash());
@@ -239,8 +252,9 @@ impl<'a> VisibleKey<'a> {
         self.entry.map_or(0, footprint::key)
     }
 
-    /// Returns an upper bound for the size of the live cells. Voters of all releases must compute the same bound, so it
-    /// allows a fixed overhead per cell and does not use `footprint`.
+    /// Returns an upper bound for the size of the live cells, which `MEMORY USAGE` reports to scripts and transactions
+    /// in strong mode. A script may write that number into a key, so voters of all releases must compute the same one.
+    /// It therefore allows a fixed overhead per cell, and does not use `footprint`, which differs between replicas.
     pub(in crate::protocol) fn bytes_max(&self) -> usize {
         const CELL_BYTES_EXTRA: usize = 216;
         let cells = self.entry.into_iter().flat_map(View::cells);
@@ -291,7 +305,7 @@ impl<'a> VisibleKey<'a> {
         )
     }
 
-    /// Returns the sum of an origin's increments, and the stamp at which that count began.
+    /// Returns the sum of an origin's increments, and the stamp at which the origin began to add up that sum.
     pub(in crate::protocol) fn count(&self, origin: Origin) -> Option<(i64, Stamp)> {
         let (value, stamp) = self.cell(&role::count_name(origin))?;
         Some((role::count_sum(value), role::count_start(value, stamp)))
@@ -313,15 +327,19 @@ impl<'a> VisibleKey<'a> {
         self.entry?.cell(field).filter(CellView::is_live).map(|cell| cell.dot())
     }
 
-    /// If the log has written a visible cell on behalf of an orphan, returns the orphan's dot. It is the only dot in
-    /// the cell's causal context, which is empty for the log's other values.
+    /// Returns the dot of the orphan from which the visible cell at `field` was copied, if any.
+    ///
+    /// In strong mode, an orphan is applied by writing its value again through the log, under a new dot. The new cell
+    /// lists the orphan's dot as the only one in its causal context. Every other value that the log writes has an empty
+    /// context.
     pub(in crate::protocol) fn source_orphan(&self, field: &[u8]) -> Option<Dot> {
         let is_logged = |cell: &CellView<'_>| cell.is_live() && cell.stamp().epoch.is_strong();
         let (seen, _) = self.entry?.cell(field).filter(is_logged)?.context();
         seen.iter().next()
     }
 
-    /// Whether the visible count of a dot's origin includes the increment with that dot.
+    /// Whether the counter already includes the increment with this dot. That is so if the count of the dot's origin
+    /// was written by that increment or a later one, or by a writer that had seen one of those.
     pub(in crate::protocol) fn has_counted(&self, dot: Dot) -> bool {
         let count = self.entry.and_then(|entry| entry.cell(&role::count_field(dot.origin)));
         count.is_some_and(|cell| {
@@ -349,7 +367,8 @@ impl<'a> VisibleKey<'a> {
         self.entry.map_or(0, |entry| entry.live(kind.role()))
     }
 
-    /// The names and values of a hash or sorted set, in the order of the names.
+    /// The names and values of a hash, set or sorted set, in the order of the names. A set member appears once for each
+    /// add.
     pub(in crate::protocol) fn named(
         &self,
         kind: Kind,
@@ -370,7 +389,8 @@ impl<'a> VisibleKey<'a> {
         self.entry.map_or(0, View::member_count)
     }
 
-    /// The fields and dots of the live adds of the set member with this [prefix](role::set_prefix).
+    /// The fields and dots of a set member's live adds. The member is given by the [prefix](role::set_prefix) that the
+    /// fields of all its adds have in common.
     pub(in crate::protocol) fn adds(&self, prefix: &[u8]) -> impl Iterator<Item = (Field, Dot)> {
         self.live_adds(prefix).map(|cell| (cell.field(), cell.dot()))
     }
@@ -393,12 +413,13 @@ impl<'a> VisibleKey<'a> {
         }
     }
 
-    /// Returns the members in sorted order: by hash for a hash or a set, and by hash or score for a sorted set.
+    /// Returns the members of a key of type `kind` in the order `by`, or `None` if the key has another type. Any hash,
+    /// set or sorted set can be ordered by the hashes of its members' names, and a sorted set also by score.
     pub(in crate::protocol) fn ordered(&self, kind: Kind, by: Order) -> Option<Ordered<'a>> {
         Some(Ordered::new(self.entry.filter(|_| self.kind == Some(kind))?, by, kind.role()))
     }
 
-    /// The fields and values of a stream with names from `from` to `to`, inclusive.
+    /// The fields and values of a stream's cells, for the fields from `from` to `to`, inclusive.
     pub(in crate::protocol) fn stream_range(
         &self,
         from: &[u8],
@@ -438,7 +459,8 @@ impl<'a> VisibleKey<'a> {
             return Left(Left(Decoded(record.iter_live(Role::List), element)));
         }
         let fields = self.entry.and_then(View::fields);
-        // `Err` is a small key that has tombstones or other cells among its elements, which must be filtered out.
+        // `Ok` iterates over exactly the live elements, and can skip cheaply. That is not possible for a small key that
+        // also has tombstones or other cells. `Err` then has all its cells, which are filtered one by one.
         let elements = fields
             .map(|fields| fields.cells.elements(fields.live(Role::List)).ok_or(&fields.cells));
         match elements.transpose() {
@@ -452,7 +474,7 @@ impl<'a> VisibleKey<'a> {
     }
 }
 
-/// Like [`Iterator::map`], but it does not decode what it skips.
+/// Like [`Iterator::map`], but `nth` and `nth_back` do not call the function for the items that they skip.
 struct Decoded<I, F>(I, F);
 
 /// Returns a cell's position and value, if it is a live list element.

@@ -1,14 +1,22 @@
 //! Decides which keys are packed, and writes and edits their records.
 //!
-//! A small key is packed into one byte string, its *record*. A *table* is the record of a key with fields:
+//! A small key is packed into one byte string, its *record*. The record of a key with fields, such as a hash, is called
+//! a *table* in this module:
 //!
 //! ```text
 //! key | header | hash sum | cells | writers | directory
 //! ```
 //!
-//! The *directory* has one entry per cell, with its offset. First come the *controls*, which apply to the whole key,
-//! such as its deadline. The *elements* of the value follow, sorted by name. A *writer* entry holds the origin and the
-//! base counters that the cells of one origin share. The *hash sum* is the key's share of the fingerprint.
+//! - The *hash sum* is the sum of the cells' hashes: what this key adds to the store's fingerprint.
+//! - The cells lie in the order of their arrival. A cell is *live* unless it is a tombstone.
+//! - A *writer* entry has an origin and an epoch, with a base Lamport counter and a base sequence number. A cell refers
+//!   to such an entry, and stores only its differences from the two bases.
+//! - The *directory* has one entry per cell, with its offset. First come the *controls*, the cells that apply to the
+//!   whole key, such as its expiry time. The *elements* follow, sorted by name. They are the cells of the value, such
+//!   as a hash's fields.
+//!
+//! A cell's `Role` says what it is for, for example a hash field or one origin's count of a counter. `Context` is a
+//! cell's causal context, and `Packer` a byte buffer with methods for encoding.
 
 use std::ops::Range;
 
@@ -20,18 +28,19 @@ use crate::protocol::store::Fingerprint;
 use crate::protocol::store::entry::Entry;
 use crate::protocol::store::version::CellRef;
 
-/// The longest record that is stored in a slab. It is also the limit for the record of a key without fields.
+/// The longest record that is stored in a slab, an array of records of one size. A longer one gets its own allocation.
+/// This is also the limit for the record of a key without fields.
 pub(in crate::protocol::store) const SHORT_BYTES_MAX: usize = 512;
 /// The most cells in a table: 128 elements, and room for controls and tombstones. It is smaller in unit tests, so that
 /// they exceed it.
 const CELLS_MAX: usize = if cfg!(test) { 6 } else { 144 };
 /// The bytes of name and value that a packed key may have for each cell beyond the first. Longer values gain little
-/// from packing, and are cheaper to share than to copy.
+/// from packing, and an unpacked key can share their buffers instead of copying them.
 const CONTENT_BYTES_PER_CELL: usize = 96;
 /// The bytes that a table may take for each cell, overhead included. This limit keeps offsets within 15 bits.
 const BYTES_PER_CELL: usize = CONTENT_BYTES_PER_CELL + 48;
-/// The approximate size of an entry in the list of writers. A table with more writers than cells is repacked, which
-/// drops the unused ones.
+/// The approximate size of a writer entry. Edits never remove such an entry, so `Editor::admits` refuses a table that
+/// has more of them than cells. The key is then packed anew, which drops the unused ones.
 const WRITER_BYTES: usize = 20;
 
 /// Edits a table in place. It maintains the counts in the header, and the caller maintains the hash sum.
@@ -44,15 +53,16 @@ pub(in crate::protocol::store) struct Editor<'a> {
     start: usize,
 }
 
-/// `bytes` is the size of the names and values of the key's `cells`.
+/// Whether a key with this many cells may be packed. `bytes` is the total size of the key and of its cells' names and
+/// values.
 #[inline]
 pub(in crate::protocol::store) fn is_small_enough_to_pack(cells: usize, bytes: usize) -> bool {
     cells <= CELLS_MAX
         && bytes <= SHORT_BYTES_MAX + cells.saturating_sub(1) * CONTENT_BYTES_PER_CELL
 }
 
-/// Returns the capacity to allocate for a record outside the slabs. Allocators have four size classes per doubling, so
-/// rounding up gives room to grow at no cost.
+/// Returns the capacity to allocate for a record that is too long for a slab. Allocators round a request up to one of
+/// four sizes per doubling, such as 640, 768, 896 and 1,024. Requesting that size gives room to grow at no cost.
 #[inline]
 pub(in crate::protocol::store) fn capacity_for(bytes: usize) -> usize {
     let bytes = bytes.max(SHORT_BYTES_MAX + 1);
@@ -81,17 +91,19 @@ pub(in crate::protocol::store) fn pack_single(
     record.0.len() <= SHORT_BYTES_MAX
 }
 
-/// Packs an entry into `record`. Returns false if the entry must stay unpacked, because it is reserved, too large or
-/// has several types.
+/// Packs an `Entry`, the unpacked form of a key, into `record`. Returns false if it must stay unpacked, because the key
+/// is reserved, is too large or has several types.
 pub(in crate::protocol::store) fn pack(
     entry: &Entry,
     record: &mut Packer,
     scratch: &mut Packer,
 ) -> bool {
-    // Reserved keys stay unpacked, because the node's components share their value buffers.
+    // Keys that are reserved for internal use stay unpacked, because other components of the node keep references to
+    // their value buffers.
     if entry.key.is_reserved() {
         return false;
     }
+    // `whole` is the cell with the empty field: a string, or the tombstone of a deleted key.
     let whole = entry.whole.as_ref();
     let Some(fields) = &entry.fields else {
         return whole
@@ -106,7 +118,8 @@ pub(in crate::protocol::store) fn pack(
     let mut table = Editor::create(&entry.key, record, scratch);
     for (field, cell) in entry.cells() {
         let name = SplitField::of(field);
-        // The cells come sorted, so each goes at the end of the controls or of the elements.
+        // The cells come sorted, so each goes at the end of the controls or of the elements. `Err(index)` tells `put`
+        // to insert.
         let index = if name.is_element() { table.header.count } else { table.header.controls };
         if !table.keeps_single_type(&name) || table.bytes.len() > bytes_max(cells) {
             return false;
@@ -126,7 +139,8 @@ fn bytes_max(cells: usize) -> usize {
     SHORT_BYTES_MAX + cells * BYTES_PER_CELL
 }
 
-/// Encodes the directory entry of a cell that begins at `offset` in the cells section.
+/// Encodes the directory entry of a cell that begins at `offset` in the cells section: 15 bits of offset, one bit that
+/// says whether the cell is live, and a one-byte hash of its sequence number.
 #[inline]
 fn directory_entry(offset: usize, cell: CellRef<'_>) -> DirectoryEntry {
     assert!(offset < LIVE.into(), "a table stays far below 32 KiB");
@@ -170,7 +184,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Whether the table can take this cell and stay within its limits. `found` is the result of `Record::search` for
-    /// the cell's name.
+    /// the cell's name: `Ok` if the cell replaces another, and `Err` if it is new.
     #[inline]
     pub(in crate::protocol::store) fn admits(
         &self,
@@ -189,6 +203,7 @@ impl<'a> Editor<'a> {
     /// type.
     #[inline]
     fn keeps_single_type(&self, name: &SplitField<'_>) -> bool {
+        // Among the controls, `Role::Other` is the cell with the empty field.
         let has_string = || self.record().control(Role::Other).is_some_and(|it| it.value.is_some());
         let has_elements = self.header.count > self.header.controls;
         if !name.is_element() {
@@ -230,8 +245,9 @@ impl<'a> Editor<'a> {
         self.replace_bytes(span);
     }
 
-    /// Makes `cell` the table's only cell. The writer entry is rebased on it, so that a counter's record does not grow
-    /// with each increment.
+    /// Makes `cell` the table's only cell, with a new writer entry whose bases are this cell's own counters. With the
+    /// old bases, the cell's differences from them would grow with each increment of a counter, and so would its
+    /// record.
     #[inline]
     fn put_only(&mut self, name: &SplitField<'_>, cell: CellRef<'_>, context: Context<'_>) {
         let (mut out, writer) = (Packer(std::mem::take(self.bytes)), Writer::of(cell, 0));
@@ -268,6 +284,7 @@ impl<'a> Editor<'a> {
         self.replace_bytes(span);
     }
 
+    /// Stores the hash sum, if the table has room for one; see `prepare_for`.
     #[inline]
     pub(in crate::protocol::store) fn set_sum(&mut self, hash_sum: Fingerprint) {
         if self.header.has_sum {
@@ -276,8 +293,8 @@ impl<'a> Editor<'a> {
         }
     }
 
-    /// Makes room for the hash sum before a cell of this role is added. Only a table that holds nothing but a counter's
-    /// cells goes without a sum.
+    /// Adds the hash sum to a table that lacks it, before a cell of this role is added. A table that has nothing but a
+    /// counter's cells omits the sum to save memory, and needs it from its first other cell on.
     #[inline]
     pub(in crate::protocol::store) fn prepare_for(&mut self, role: Role) {
         if !self.header.has_sum && role != Role::Count {
@@ -288,7 +305,7 @@ impl<'a> Editor<'a> {
         }
     }
 
-    /// Records that the store lists this key among those whose cells a fold could merge.
+    /// Sets the header's flag that says that the store has this key in its list of candidates for a fold.
     pub(in crate::protocol::store) fn set_fold_candidate(&mut self) {
         self.header.is_fold_candidate = true;
         self.write_header();
@@ -301,7 +318,7 @@ impl<'a> Editor<'a> {
         self.start + usize::from(cell_bytes + writer_bytes) + index * size_of::<DirectoryEntry>()
     }
 
-    /// Appends a writer entry, with the counters of its `first` cell as bases.
+    /// Appends a writer entry for the origin of the cell `first`, with that cell's counters as its bases.
     fn add_writer(&mut self, first: CellRef<'_>) -> Writer {
         let (writer, end) =
             (Writer::of(first, self.header.writer_bytes.into()), self.entry_offset(0));
@@ -316,11 +333,12 @@ impl<'a> Editor<'a> {
     /// cells after it.
     #[inline]
     fn replace_bytes(&mut self, span: Range<usize>) {
-        // A negative growth wraps around, and so do the additions below.
+        // If the range shrinks, `growth` wraps around, and the wrapping additions below subtract.
         let growth = self.scratch.0.len().wrapping_sub(span.len()) as u16;
         if growth != 0 && span.end < self.header.cell_bytes.into() {
             let directory = self.entry_offset(0);
             for directory_entry in self.bytes[directory..].as_chunks_mut().0 {
+                // Only cells behind the range move. The offset's 15 bits cannot overflow into the `LIVE` bit.
                 let shift = growth * u16::from(offset(*directory_entry) > span.start);
                 [directory_entry[0], directory_entry[1]] =
                     u16::from_le_bytes([directory_entry[0], directory_entry[1]])
@@ -365,8 +383,9 @@ impl Record<'_> {
         let live_change = i8::from(will_be_live) - i8::from(was_live);
         (header.role, header.live) = (name.role, header.live.wrapping_add_signed(live_change));
         if name.role == Role::Set && live_change != 0 {
-            // A set member has one cell for each origin that added it, and these are neighbours in the directory. If
-            // another of them is live, this one is or was a duplicate.
+            // A set member has one cell for each origin that added it, and these cells are neighbours in the directory.
+            // `duplicate_adds` counts the live ones beyond each member's first. It changes only if the member has
+            // another live cell. `stem` is the member's name without the origin.
             let (Ok(index) | Err(index)) = found;
             let is_same_member = |entry: &&DirectoryEntry| self.element(**entry).stem == name.stem;
             let before = self.directory[header.controls.into()..index].iter().rev();

@@ -1,15 +1,19 @@
-//! The encoding of one cell within a packed record.
+//! The encoding of one cell within a *packed record*, the byte string in which the store keeps a small key in memory.
 //!
-//! A cell begins with a byte of flags. They say which of the following parts are present, in this order, and a part
-//! that is empty or zero is omitted:
-//! 1. The name, without its role and owner (its *stem*), and the value.
-//! 2. The offset of the cell's *writer*: an entry of the record with an origin and an epoch, and with a base Lamport
-//!    counter and a base sequence number. Cells refer to it by offset, so each can be read and replaced without the
-//!    others.
-//! 3. The *owner*, if it is not the writer. That is the origin in the name of a counter's cell, a set member or a list
-//!    element.
+//! A cell leaves out what its record can store once for several cells. That includes the cell's role (the first byte of
+//! its field, such as "hash field" or "list element") and most of its stamp. For the stamps, the record has a list of
+//! *writers*. Each has an origin and an epoch, and a Lamport counter and a sequence number that serve as bases for its
+//! cells.
+//!
+//! A cell begins with a byte of flags. They say which of the following parts are present, in this order. A part that is
+//! empty or zero is omitted.
+//! 1. The *stem*, which is the field without its role, owner and list index (see `SplitField`). Then the value.
+//! 2. The offset of the cell's writer in the list of writers. Cells refer to their writer by offset, so each can be
+//!    read and replaced without the others.
+//! 3. The *owner*, if it is not the writer's origin. The owner is the origin that is part of the field of a count, a
+//!    set member or a list element.
 //! 4. The index of a list element. It has no flag, because every list element has one.
-//! 5. The Lamport *step* and the sequence step: the cell's differences from the writer's bases.
+//! 5. The differences of the cell's Lamport counter and sequence number from the writer's bases.
 //! 6. The causal context.
 
 use std::cmp::Ordering;
@@ -32,17 +36,18 @@ const LAMPORT: u8 = 1 << 5;
 const SEQ: u8 = 1 << 6;
 const CONTEXT: u8 = 1 << 7;
 
-/// A cell's causal context: the dots that its writer had seen, and those of the further versions that it has beaten
-/// here.
+/// A cell's causal context, in two parts. The first has the dots that its writer had seen. The second has the dots of
+/// further versions that lost to this one when they were merged at this replica.
 pub(in crate::protocol::store) type Context<'a> = [&'a Seen; 2];
 
-/// A field, split so that a record need not repeat its role or its owner.
+/// A cell's field, split so that a record need not repeat its role or its owner. Methods and variables call it the
+/// cell's *name*.
 #[derive(Clone, Copy)]
 pub(in crate::protocol::store) struct SplitField<'a> {
     pub(in crate::protocol::store) role: Role,
     /// The name of a hash field or a member, the number of a list element, or else the whole field.
     pub(in crate::protocol::store) stem: &'a [u8],
-    /// The origin in the name of a count, a set member or a list element.
+    /// The origin in the field of a count, a set member or a list element.
     owner: Option<Origin>,
     /// For a list element, its index among the elements of one push. Otherwise 0.
     index: u32,
@@ -91,13 +96,14 @@ impl<'a> SplitField<'a> {
         Self { role, stem, owner, index }
     }
 
-    /// A name that sorts just before all adds of a set member.
+    /// Returns a name that sorts just before all cells of a set member. A member has one cell for each origin that has
+    /// added it.
     pub(super) fn before_member(member: &'a [u8]) -> Self {
         Self { role: Role::Set, stem: member, owner: None, index: 0 }
     }
 
-    /// Whether the cell is a part of the value, as opposed to a *control* that applies to the whole key: the whole-key
-    /// cell, the deadline or the marker of an expiry.
+    /// Whether the cell is a part of a collection or counter. The other cells apply to the key as a whole: the
+    /// whole-key cell (a string, or the key's tombstone), the deadline, and the markers of past expiries.
     #[inline]
     pub(in crate::protocol::store) fn is_element(&self) -> bool {
         match self.role {
@@ -255,7 +261,8 @@ impl<'a> PackedCell<'a> {
         self.read_cell_ref(rest).and_then(|_| rest.seen().zip(rest.seen())).expect(INTACT)
     }
 
-    /// Unpacks the cell. If the `neighbour` cell has the same writer and causal context, the two share that allocation.
+    /// Unpacks the cell. If `neighbour`, an already unpacked cell, has the same origin, epoch and causal context, the
+    /// two normally use one allocation for those.
     #[inline]
     pub(in crate::protocol::store) fn unpack(&self, neighbour: Option<&Cell>) -> Cell {
         let CellRef { stamp, seq, value } = self.as_cell_ref();
@@ -263,7 +270,8 @@ impl<'a> PackedCell<'a> {
         Cell::with_context(neighbour, (stamp, seq), content, self.context())
     }
 
-    /// Returns how many bytes of the cells section follow this cell, from which the caller finds its end.
+    /// Returns how many of the bytes that were passed to `new` follow this cell. The caller finds the cell's end from
+    /// that.
     #[inline]
     pub(super) fn bytes_after(&self) -> usize {
         let rest = &mut Unpacker::new(self.rest);

@@ -1,20 +1,26 @@
 //! The packed form of a small key: one byte string, its *record*, which is searched and changed in place. The format
-//! never leaves memory.
+//! never leaves memory, and has nothing to do with the journal's records. It has two variants:
 //!
 //! ```text
 //! a string or a deleted key    key | writer | cell
 //! a table: any other key       key | header | hash sum | cells | writers | directory
 //! ```
 //!
-//! A table's cells lie in the order of their arrival, and its *directory* lists them by name. First come the
-//! *controls*, which apply to the whole key: the whole-key cell, the deadline and the markers of past expiries. The
-//! *elements* follow, and all have one role, such as hash fields. A key with values of several types, which only
-//! concurrent writes produce, is not packed.
+//! A *table* has two kinds of cells:
+//! - *Controls* apply to the whole key. They are the whole-key cell (a string or the key's deletion), the deadline, and
+//!   the markers of past expiries.
+//! - *Elements* make up the value, such as the fields of a hash. They all have the same `Role`. A key with values of
+//!   several types, which only concurrent writes produce, is not packed.
 //!
-//! A *writer* entry holds the origin and the base counters that the cells of one origin share. The *hash sum* is the
-//! sum of the hashes of the live cells, the key's share of the fingerprint.
+//! The cells are stored in the order of their arrival. The *directory* has one entry per cell, with its offset: first
+//! the controls, then the elements, each sorted by name.
 //!
-//! `item` has the format of a cell, and `edit` writes records.
+//! Cells of one origin have similar stamps and dots. So the origin, a base Lamport counter and a base sequence number
+//! are stored once, in a *writer* entry, and a cell stores only its differences from them. The *hash sum* is the sum of
+//! the hashes of the live cells, which is what the key adds to the store's fingerprint.
+//!
+//! In the names of methods, an *item* is any cell of a record. The module `item` has the format of a cell, and `edit`
+//! writes records.
 
 mod edit;
 mod item;
@@ -39,8 +45,8 @@ use crate::protocol::model::stamp::Dot;
 /// The panic message for a record that cannot be decoded. Only this module writes records, so that is a bug.
 const INTACT: &str = "a record is read as it was written";
 
-/// Marks a table in the byte after the key, which is then the header's first byte. Otherwise that byte is the length of
-/// the writer.
+/// The bit that marks a table, in the byte after the key. In a table, that byte is the first of the header. In the
+/// other variant it is the length of the writer entry, which leaves this bit clear.
 const TABLE: u8 = 1 << 7;
 // Further flags in the header's first byte. Its low three bits are the role of the elements.
 const FOLD_CANDIDATE: u8 = 1 << 6;
@@ -77,10 +83,11 @@ pub(super) struct Record<'a> {
 pub(super) struct Header {
     /// The role of the elements.
     pub(super) role: Role,
-    /// Whether the store lists the key among those whose cells a fold could merge.
+    /// Whether the key is in the store's list of keys whose counts or set adds a fold could merge.
     pub(super) is_fold_candidate: bool,
-    /// Whether the table stores its hash sum. One with nothing but a counter's cells does not: the sum would be a fifth
-    /// of the record, and only a TTL needs it.
+    /// Whether the table stores its hash sum. A table with nothing but a counter's cells does not, because the hash sum
+    /// would be a fifth of the record. It needs one only once it has a TTL, so that the store can take the expired key
+    /// out of the fingerprint.
     has_sum: bool,
     /// How many cells are controls.
     controls: u8,
@@ -100,7 +107,8 @@ pub(super) struct LiveElements<'r, 'a> {
     entries: std::slice::Iter<'a, DirectoryEntry>,
 }
 
-/// Returns a one-byte hash of a sequence number, which distinguishes most dots of a record.
+/// Returns the *tag* of a dot: a one-byte hash of its sequence number. Most cells of a record have different tags, so a
+/// search for a dot decodes few cells.
 #[inline]
 fn tag(seq: u64) -> u8 {
     (seq.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8
@@ -209,7 +217,8 @@ impl<'a> RawRecord<'a> {
             .map(|cell| cell.as_cell_ref().stamp.origin)
     }
 
-    /// Divides the record into its parts. A record without fields is presented as a table with one control.
+    /// Divides the record into its parts. The record of a string or a deleted key is presented as a table whose only
+    /// cell is a control.
     #[inline(always)]
     pub(super) fn open(self) -> Record<'a> {
         let mut rest = Unpacker::new(self.0);
@@ -254,7 +263,8 @@ impl<'a> Record<'a> {
     pub(super) fn item(&self, index: usize) -> PackedCell<'a> {
         let mut item = self.element(self.directory[index]);
         if index < self.header.controls.into() {
-            // The header's role applies only to elements. A control's name is its whole field, which gives its role.
+            // The header's role applies only to elements. A cell's `stem` is its name as the record stores it. For a
+            // control that is the whole field, whose first byte gives the role.
             item.role = Role::of(item.stem);
         }
         item
@@ -283,7 +293,7 @@ impl<'a> Record<'a> {
         if self.header.controls == 0 { None } else { self.controls().find(|it| it.role == role) }
     }
 
-    /// Returns the directory indexes of the elements, or an empty range if they have another role.
+    /// Returns the directory indexes of the elements, or an empty range if their role is not `role`.
     #[inline]
     fn span(&self, role: Role) -> Range<usize> {
         let first = if role == self.header.role { self.header.controls.into() } else { self.len() };
@@ -331,7 +341,8 @@ impl<'a> Record<'a> {
     #[inline]
     pub(super) fn position(&self, dot: Dot) -> Option<usize> {
         let is_match = |index: &usize| self.item(*index).as_cell_ref().dot() == dot;
-        // A record without fields has no real directory, and so no tag.
+        // The record of a string or a deleted key stores no directory, and so no tag. A single cell needs no search
+        // anyway.
         if self.len() == 1 {
             return Some(0).filter(is_match);
         }
@@ -366,14 +377,16 @@ impl<'a> Record<'a> {
             if field.is_whole_key() {
                 entry.whole = Some(item.unpack(None));
             } else {
-                // Pass the previous cell, so that cells of one writer share an allocation.
+                // Pass the previous cell. If both have the same writer and causal context, they can keep those in one
+                // allocation.
                 let cell = item.unpack(named.last().map(|(_, cell)| cell).or(entry.whole.as_ref()));
                 named.reserve_exact(self.len() - named.len());
                 named.push((field, cell));
             }
         }
         if !named.is_empty() {
-            // The directory has the controls first, but by name a counter's cells come before them, so sort again.
+            // `Fields` needs all cells sorted by field. The directory has the controls first, but the fields of a
+            // counter's cells sort before theirs.
             named.sort_by(|one, other| one.0.cmp(&other.0));
             let fields = entry.fields.insert(Box::new(Fields::sorted(named)));
             (fields.hash_sum, fields.is_fold_candidate) = (
