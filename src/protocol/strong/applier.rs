@@ -1,12 +1,17 @@
 //! Turns the log entries that change data into writes under the log's origin.
 //!
-//! An entry holds *calls*, which are encoded client requests. A call's *author* is its client's node, with that node's
-//! term. An entry or a call whose term has ended is *void*: no voter applies it. A forwarded call also has a *ticket*,
-//! by which the log applies it at most once.
+//! An entry contains *calls*, which are encoded client requests. Every voter runs this code on the same entries. The
+//! voter that has proposed an entry also delivers each outcome to the call's *requester*, the client or peer that waits
+//! for it. The other voters cache the outcomes, in case the proposer falls too far behind to apply the entry itself and
+//! asks for them (`recall`).
 //!
-//! Every voter runs this code on the same entries. The voter that has proposed an entry also delivers each outcome to
-//! the call's *requester*, the client or peer that waits for it. The other voters cache the outcomes, in case the
-//! proposer skips the slot and asks for them (`recall`).
+//! Two checks can keep a decided call from being executed:
+//! - Terms keep a write from taking effect long after its client was told `UNKNOWN`. A call names its *author*: the
+//!   client's node and that node's term. An entry names its proposer in the same way. The ledger has the highest term
+//!   seen of each node, its cutoff. A call or entry with a lower term is *void*, and no voter applies it
+//!   (`wire::cutoff`).
+//! - A forwarded call may be sent more than once, so the log may contain several copies of it. They have the same
+//!   ticket, and only the first is executed.
 
 use super::RestoreBatch;
 use crate::protocol::command::flush;
@@ -41,9 +46,12 @@ pub(crate) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Raises the cutoffs that an entry's header lists, and returns the time from which the entry's relative TTLs
-    /// count. Returns `None` if the entry is void, because its epoch has ended. An entry with a header is also void if
-    /// its proposer's term has ended, or if the log's time was set back after it was proposed.
+    /// Checks whether an entry may be applied. If so, raises the cutoffs that its header lists, and returns the time
+    /// from which its relative TTLs count.
+    ///
+    /// Returns `None` if the entry is void, because its `epoch` has ended. An entry with a header is also void if its
+    /// proposer's term has ended, or if the log's time was set back after it was proposed. `rewinds` is how often that
+    /// time had been set back at the proposal.
     pub(crate) fn admit_entry(
         &mut self,
         epoch: Epoch,
@@ -67,8 +75,9 @@ impl Applier<'_> {
         Some(ttl_start)
     }
 
-    /// Raises the cutoff of the author's node to the author's term, and returns `None`. If the cutoff is already
-    /// higher, whatever the author sent is void, and the result is the same node with its current term.
+    /// Compares the author's term with its node's cutoff. If the term is at least as high, it becomes the cutoff, and
+    /// the result is `None`. If it is lower, the author's call or entry is void, and the result is that node with its
+    /// current term.
     fn raise_cutoff_or_void(&mut self, author: Author) -> Option<Author> {
         let cutoffs = &mut self.hard_state.ledger.opened.as_mut()?.extension.cutoffs;
         if cutoffs.raise(author) {
@@ -82,8 +91,8 @@ impl Applier<'_> {
         (author.term < term).then_some(Author { term, ..author })
     }
 
-    /// Whether the call's ticket can no longer be used: a copy of the call was applied earlier, its sender has given it
-    /// up, or the ticket belongs to another epoch.
+    /// Whether the call has a ticket that can no longer be used: a copy of the call was applied earlier, its sender has
+    /// given it up, or the ticket belongs to another epoch.
     fn is_ticket_spent(&self, call: &CallRef<'_>) -> bool {
         let strong_epoch = self.hard_state.ledger.opened.as_ref();
         call.ticket.zip(strong_epoch).is_some_and(|(ticket, strong_epoch)| {
@@ -91,8 +100,9 @@ impl Applier<'_> {
         })
     }
 
-    /// Applies the calls of entry `number` of the voter whose incarnation is `proposer`. `ttl_start` is the result of
-    /// [`Self::admit_entry`], and `actions` are the decoded `calls`.
+    /// Applies the calls of one entry. `proposer_incarnation` is the random id that the proposing voter drew at its
+    /// start, and `number` is that voter's number for the entry. `ttl_start` is the result of [`Self::admit_entry`], so
+    /// `None` means that the entry is void. `actions` are the decoded `calls`.
     ///
     /// If this voter has proposed the entry, returns the calls that it must submit again: all of them if the entry is
     /// void, and otherwise those for which the slot had no room.
@@ -106,7 +116,9 @@ impl Applier<'_> {
     ) -> Vec<(Requester, Call)> {
         let is_own_entry = Some(proposer) == self.log.incarnation();
         let count = calls.len();
-        // Only this voter's own entries have requesters here, and only until it gives them up.
+        // Requesters wait here only for this voter's own entries, and only until it gives an entry up. A `Lease` is the
+        // time from which the entry's TTLs count. The voters' clocks must confirm it before a call that has set a TTL
+        // is answered (`requests::leases`).
         let (requesters, lease) =
             if is_own_entry { self.requests.remove_proposed(number) } else { Default::default() };
         let (mut requesters, now) = (requesters.into_iter(), self.writer.state.now());
@@ -124,8 +136,9 @@ impl Applier<'_> {
             }
             let Some((call, action)) = calls.next().zip(actions.next()) else { break };
             let requester = requesters.next();
-            // A void call with a spent ticket is not sent back, because an earlier copy may have been applied.
-            // `apply_once` replies to it without executing it.
+            // Skip a void call, and tell its requester that it was not applied, so that it can be sent again. That
+            // would be wrong if its ticket is spent, because an earlier copy may have been applied. Such a call
+            // continues to `apply_once`, which replies without executing it.
             if let Some(current) = call.author.and_then(|author| self.raise_cutoff_or_void(author))
                 && !self.is_ticket_spent(&call)
             {
@@ -143,7 +156,8 @@ impl Applier<'_> {
                 self.apply_admitted(&call, action, ttl_start, needs_reply);
             match requester {
                 Some(requester) => {
-                    // If the TTL started before this entry's TTLs, an earlier copy of the call has set it.
+                    // Confirm the start that this call's TTL really has. If that is before the entry's start, the call
+                    // is a repeat, and an earlier copy has set the TTL.
                     let lease = lease.zip(applied_ttl_start).map(|(entry_lease, start)| Lease {
                         start,
                         is_repeat: start < entry_lease.start,
@@ -152,8 +166,9 @@ impl Applier<'_> {
                     self.requests.answer_applied(now, requester, outcome, lease)
                 }
                 None if is_own_entry => {}
-                // The TTL started with an earlier copy of the call. The proposer can confirm only the start of its own
-                // entry, so it must not report success from this cache.
+                // An earlier copy of the call has set the TTL, which therefore started before this entry's TTLs. If the
+                // proposer fetches the cached outcome, it can confirm only the start of its own entry. It must not
+                // report success for a TTL that nobody has checked, so cache `Unknown` instead.
                 None if applied_ttl_start.is_some_and(|start| start < ttl_start) => {
                     cached_outcomes.push(Outcome::failed(Refusal::Unknown))
                 }
@@ -177,8 +192,9 @@ impl Applier<'_> {
         self.writer.state.store().prefetch_keys(keys);
     }
 
-    /// Applies a call that has passed the check of its author's term. Its relative TTLs count from `ttl_start`. Returns
-    /// the outcome, and the start of any relative TTL that this call or an earlier copy of it has set.
+    /// Applies a call that is not void, or that is void but has a spent ticket. Its relative TTLs count from
+    /// `ttl_start`. Returns the outcome and, if this call or an earlier copy of it has set a relative TTL, the time
+    /// from which that counts.
     fn apply_admitted(
         &mut self,
         call: &CallRef<'_>,
@@ -216,8 +232,8 @@ impl Applier<'_> {
         (outcome, start)
     }
 
-    /// Executes a call. Returns its outcome, and the start of any relative TTL that it has set. A read advances the
-    /// log's time at every voter, but runs only if `needs_reply` is set.
+    /// Executes a call. Returns its outcome and, if it has set a relative TTL, the time from which that counts. A read
+    /// advances the log's time at every voter, but is executed only if `needs_reply` is set.
     fn apply_call(
         &mut self,
         action: &mut Action<'_>,
@@ -233,17 +249,19 @@ impl Applier<'_> {
             Action::Restore(batch) => (self.apply_restore(batch), None),
             Action::Merge(batch) => (Outcome::answered(self.apply_late(batch)), None),
             Action::Operate(task) if needs_reply || task.step.is_write() => {
-                // The task runs with the wire level at which this strong epoch began.
+                // The task runs with at least the wire level at which this strong epoch began.
                 let strong_epoch = self.hard_state.ledger.opened.as_ref();
                 task.raise_level(
                     strong_epoch.and_then(|strong_epoch| strong_epoch.extension.level),
                 );
                 let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
                 let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
-                // Report the start that the proposer chose, even if the TTL counts from the log's time because that is
-                // later. `requests::leases` compares the reported start with the voters' clocks, to detect that the
-                // proposer was paused. The log's time is only a lower bound of the real time. Reporting it would hide
-                // most of such a pause, and the rest would pass as clock skew.
+                // A proposer that was paused chooses a start that is too early, so the TTL is too short. Before the
+                // reply, `requests::leases` detects that by comparing the start returned here with the voters' clocks.
+                //
+                // If the log's time is later than the proposed start, the TTL counts from the log's time, but still
+                // return the proposed start. The log's time lags the real time, so it may be too early as well. It is
+                // nearer to the clocks, though, so the gap would pass as clock skew, and the pause would go unnoticed.
                 let proposed_start = Some(task.context.ttl_start).filter(|start| start.0 > 0);
                 let start = sets_ttl.then(|| proposed_start.unwrap_or(moment.wall));
                 (outcome.with(self.write_log(cells)), start)
@@ -259,9 +277,9 @@ impl Applier<'_> {
             return refusal;
         }
         std::mem::take(batch).merge(&mut self.writer, self.output);
-        // Late writes keep their own dots, so the log's dots would not show whether a member has them. Therefore use up
-        // one dot of the log for a cell without effect, and do not push it. Non-voters get that dot only with a
-        // complete delta, so a member that has all of the log's dots also has the late writes.
+        // Late writes keep their original dots, so a member could have all dots of the log's origin and still lack
+        // them. To rule that out, write a filler, a cell without effect that uses up one dot of the log, and do not
+        // push it. A non-voter then gets that dot only with a complete delta, which also brings the late writes.
         let filler = CellWrite {
             field: role::filler_field(),
             ..CellWrite::whole_key("", Content::Tombstone)
@@ -314,7 +332,8 @@ impl Applier<'_> {
         if !Log::accepts_relax(self.hard_state, epoch) {
             return false;
         }
-        // Finish any flush now: in eventual mode, deleting a hidden key could undo another node's new write to it.
+        // An asynchronous flush hides keys at once and deletes them later. Delete the remaining ones now: in eventual
+        // mode, such a delete could undo another node's new write to the key.
         for cells in flush::remainder(self.writer.state.store(), self.hard_state.ledger.wall) {
             self.write_log(cells);
         }

@@ -2,8 +2,9 @@
 //!
 //! The library asks every voter to record each slot, and broadcasts each decision. With 3 voters that takes 6 packets
 //! and 3 syncs, although a write needs only 2 of each. So while slots run back to back:
-//! - The primary asks only the *quorum*: the backups whose replies decided the previous slot. It delays the other
-//!   requests, and drops them once the slot is decided. Every `ASK_ALL_INTERVAL_SLOTS` slots it asks all backups.
+//! - The primary asks only the backups whose replies decided the previous slot, called the *quorum* in this file. It
+//!   delays its requests to the other backups, and drops them once the slot is decided. Every `ASK_ALL_INTERVAL_SLOTS`
+//!   slots it asks all backups.
 //! - It sends a decision at once to backups with recently active clients. The others get it with their next message.
 //!
 //! Invariants:
@@ -96,6 +97,7 @@ impl Batching {
             Purpose::Reply(slot) if self.is_in_flight(slot) => {
                 self.backups.entry(from).and_modify(|backup| backup.last_replied_slot = Some(slot));
             }
+            // The backup passes on its clients' entries.
             Purpose::Forward => self.record_waiting_client(now, from),
             _ => {}
         }
@@ -108,6 +110,7 @@ impl Batching {
             .and_modify(|backup| backup.clients_wait_until = now + CLIENT_WAIT_TIME);
     }
 
+    /// Treats all backups as having waiting clients, so that no decision is delayed for a while.
     pub(super) fn record_waiting_clients_everywhere(&mut self, now: Time) {
         for backup in self.backups.values_mut() {
             backup.clients_wait_until = now + CLIENT_WAIT_TIME;

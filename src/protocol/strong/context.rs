@@ -1,10 +1,12 @@
-//! The interface through which the parts of `Control` access the replica: the voter set, the mode switch, the
-//! generations and the late writes.
+//! The interface through which the parts of `Control` access the replica. Those parts manage the voter set, the mode
+//! switch, the generations and the late writes.
 //!
-//! Queries take a [`View`] and changes take a [`Context`]. A *step* is one call into one of those parts with a
-//! `Context`. A step can call the log and the requests directly. It queues other work of strong mode, such as entering
-//! an epoch, as a [`FollowUp`], which runs right after the step. Work for the shard is an [`Effect`], which runs after
-//! the whole input is handled.
+//! Their queries take a [`View`], and their changes take a [`Context`]. A *step* is one call into one of those parts
+//! with a `Context`. A step gets work done in three ways:
+//!
+//! - It calls the log and the client requests directly.
+//! - It queues other work of strong mode, such as entering an epoch, as a [`FollowUp`]. That runs right after the step.
+//! - It queues work for the shard as an [`Effect`]. That runs after the whole input is handled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +86,7 @@ pub(crate) fn record_report(
     lamport: Lamport,
 ) {
     reports.insert(peer, (vector, lamport));
-    // A vector's *floor* is a number that identifies its latest fold, and rises with each fold.
+    // A vector's `floor` is a number that rises with each fold, so the greatest one identifies the latest fold.
     let latest_floor = reports.values().map(|(vector, _)| vector.floor()).max();
     reports.retain(|_, (vector, _)| vector.is_empty() || Some(vector.floor()) == latest_floor);
 }
@@ -120,8 +122,8 @@ impl<'a> View<'a> {
         members.into_iter().collect()
     }
 
-    /// Counts the active members, this one included, for which `is_in` holds. The tally also notes which members
-    /// *rest*: they have shut down gracefully.
+    /// Counts the active members, this one included, for which `is_in` returns true. The tally also notes which members
+    /// are resting, that is, have announced a clean stop.
     pub(crate) fn tally(self, is_in: impl Fn(NodeId) -> bool) -> Tally {
         Tally::of(self.members_without(&[]), |node| self.roster.rests(node), is_in)
     }
@@ -230,20 +232,21 @@ impl Context<'_> {
     pub(crate) fn fence(&mut self, epoch: Epoch, members: &[NodeId]) {
         if self.hard_state.fenced != epoch || self.hard_state.fenced_with != members {
             self.hard_state.fence(epoch, members);
-            // The next strong epoch begins with everything that the fenced members hold, so no write here is late any
-            // more.
+            // A write is late if it has missed a switch to strong mode. The next strong epoch begins with all data of
+            // the fenced members, which now include this one, so none of its writes is late any more.
             let has_late_writes = false;
             self.hard_state.set_has_late_writes(has_late_writes);
             self.state.store_mut().set_late(None);
-            // Stop any repair, because it would change cells after this member has reported them.
+            // Stop any repair of damaged cells. The switch relies on what this member reports about its data, and a
+            // repair could change cells after that report.
             self.gossip.give_up_repair();
             self.record_hard_state();
             self.output.emit_strong(StrongEvent::Fenced { epoch });
         }
     }
 
-    /// Opens rounds with up to `FETCHED_FROM_MAX` of these members. It skips those that are down or are already sending
-    /// a delta.
+    /// Opens anti-entropy rounds with up to `FETCH_SOURCES_MAX` of these members, to fetch their writes. It skips those
+    /// that are down or are already sending a delta.
     pub(crate) fn fetch_from(&mut self, mut members: Vec<NodeId>) {
         members.retain(|node| {
             self.gossip.peers().live(*node).is_some() && !self.gossip.is_receiving_from(*node)

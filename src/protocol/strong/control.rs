@@ -14,7 +14,7 @@ use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
-/// The changes in progress. Their results are in the hard state.
+/// The state of the changes that are in progress. Once a change is decided, its result is in the hard state.
 #[derive(Debug, Default)]
 pub(crate) struct Control {
     pub(crate) voters: Voters,
@@ -70,8 +70,8 @@ impl Control {
             StrongMessage::Switched { id, outcome } => {
                 switch.receive_switched(cx, peer, id, outcome)
             }
-            // Only earlier releases send `Offer` and `Decided`, which are about orphans. They are ignored, so the
-            // sender keeps its orphans for an operator.
+            // Only earlier releases send `Offer` and `Decided`, with which a non-voter offers its orphans to the log.
+            // This release ignores them, so the sender keeps its orphans until an operator deals with them.
             _ => {}
         }
     }
@@ -106,9 +106,11 @@ impl Control {
         }
     }
 
-    /// Forgets the voter set and the log at the start of a recovery. `wanted` is the target number of voters.
+    /// Forgets the voter set and the log at the start of a quorum-loss recovery. `wanted` is the target number of
+    /// voters.
     pub(crate) fn reset(&mut self, cx: &mut Context<'_>, wanted: u32) {
         if cx.hard_state.voter.is_some() {
+            // `Unseated` reports that this member is no longer a voter.
             cx.forget_voter(StrongEvent::Unseated);
         }
         // Cancel the switch requests, because one from an earlier change of `--consistency` would undo the mode that
@@ -119,8 +121,8 @@ impl Control {
         self.generations.reset_ledger(cx, wanted);
     }
 
-    /// Ends a running recovery, because its new log begins or a peer already has that log. This does not journal the
-    /// hard state.
+    /// Ends a quorum-loss recovery, if it is still merging the survivors' data. It is called when the recovery's new
+    /// log begins, or when a peer turns out to have that log already. This does not journal the hard state.
     pub(crate) fn end_merging(&mut self, cx: &mut Context<'_>) {
         if cx.hard_state.end_merging() {
             // The operator has chosen the mode, so `--consistency` must not start another switch.

@@ -55,15 +55,16 @@ pub(crate) enum StrongInput<'a> {
     PeerLedger(Remote, &'a Handshake),
     /// The last step of a handshake, within one epoch: compare the version vectors, to track late writes.
     PeerData(Remote, &'a Handshake),
-    /// A delta has shown that a peer is further in the log.
+    /// A peer's delta has shown that it has writes of the log that this node has not applied yet.
     PeerAhead,
-    /// A digest has shown that a voter lacks only writes that the log will bring it.
+    /// The named voter's digest lacks writes, but only ones that the log will bring it.
     PeerBehind(NodeId),
     /// A link has come up, or has a new round-trip time.
     LinkUp(NodeId),
     LinkDown(NodeId),
 
-    /// Runs the log and releases held requests. The shard sends this after each of its inputs or batches of requests.
+    /// Lets the log make progress, and runs the requests that no longer have to wait. The shard sends this after each
+    /// of its inputs or batches of requests.
     Settle,
     /// The poll timer is due.
     Poll,
@@ -72,9 +73,9 @@ pub(crate) enum StrongInput<'a> {
     PollSoon,
     /// Proposes or forwards the queued requests, just before the caller processes the output.
     Flush,
-    /// Sends the decisions that batching has delayed.
+    /// Sends the log's decisions that were delayed in order to send several together.
     SendDecisions,
-    /// The records up to this token are durable.
+    /// The journal records up to this sync token are durable.
     Durable(u64),
     /// The state of this node's disk has changed.
     Disk(Disk),
@@ -86,10 +87,10 @@ pub(crate) enum StrongInput<'a> {
 
     /// The node's start-up flags are now known.
     Launched,
-    /// Start-up has linked this node with its cluster. The value is the member that it replaces, if any. A new node
-    /// compares that member's `--consistency` flag with its own.
+    /// Start-up has linked this node with its cluster. The value is the former member whose place this node takes, if
+    /// any. A new node compares that member's `--consistency` flag with its own.
     Replaces(Option<NodeId>),
-    /// The cells are about to be replaced, so this voter can no longer apply the log to them.
+    /// The store's cells are about to be replaced, so this voter must stop applying the log to them.
     StopFollowing,
     /// A join has ended, and has set these cells aside as orphans.
     Joined(Vec<Stamped>),
@@ -97,16 +98,17 @@ pub(crate) enum StrongInput<'a> {
     OrphansApplied(&'a [Dot]),
     /// An operator discards all orphans.
     DismissOrphans,
-    /// The members of the backed-up cluster have been retired.
+    /// After a backup was restored, the members of the cluster that it came from have been retired.
     RosterRenewed,
     /// This data shard needs at least this many voters, to store the number of copies that it promises.
     RequireVoters(usize),
-    /// The replicas of this data shard, the preferred primary first. Empty while they move.
+    /// The serving replicas of this data shard, in the order in which they are preferred as its primary. The list is
+    /// empty unless the shard is at rest.
     Prefer(&'a [NodeId]),
 
     /// An operator begins a quorum-loss recovery.
     Recover(&'a RecoveryPlan),
-    /// Continues a recovery after the effects that it needed.
+    /// Continues a recovery, now that the shard has carried out the effects before `Effect::Resume`.
     Resume(RecoveryStep),
 }
 
@@ -132,7 +134,7 @@ pub(crate) enum Effect {
     Resync(Distrust, Option<NodeId>),
     /// End a resync without a peer, keeping the local data.
     JoinAlone,
-    /// The named voter holds different cells under the same dots.
+    /// The named voter stores other cells than this node does, under the same dots.
     DiffersFrom(NodeId),
     /// Retire a member from the roster.
     Retire { node: NodeId, may_return: bool },
@@ -153,12 +155,12 @@ pub(crate) struct Submission<'a> {
     pub(crate) moment: Moment,
     /// Whether a read in strong mode may be served from the replica's possibly stale data.
     pub(crate) accepts_stale: bool,
-    /// Whether a read must follow the writes before it.
+    /// Whether a read must see the writes that were submitted before it. It then goes through the log like a write.
     pub(crate) in_order: bool,
-    /// Set by a router that may send the task to a second replica as well.
+    /// The id by which the log skips duplicates. A router sets it if it may send the task to a second replica as well.
     pub(crate) ticket: Option<Ticket>,
-    /// The client's node and its term. Set by a router, which resubmits the task in a new term if the log ignores it
-    /// because this term has ended.
+    /// The client's node and its current term, set by a router. If that term ends before the task is applied, the log
+    /// ignores the task, and the router submits it again in a new term.
     pub(crate) author: Option<Author>,
     /// Set by a router: how long ago the task reached its client's node.
     pub(crate) age: Duration,

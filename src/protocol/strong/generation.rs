@@ -2,14 +2,15 @@
 //!
 //! `quorumor recover` and `quorumor restore --data` fork a cluster's history. Each fork is a [`Generation`] with a
 //! random id; a cluster that was never forked is generation 0. Every handshake carries the sender's generation, and
-//! both sides compare them (`history`). A node changes generation only if that loses no data.
+//! both sides compare them (`history.rs`). A node changes generation only if that loses no data.
 //!
 //! A peer of another generation is *foreign*. Its link stays up but carries only handshakes, so neither side
-//! overwrites, retires or resyncs the other. The same holds for a link between two clusters of one generation that have
-//! each been in strong mode. While such a link is up, the diagnosis at both ends reports the split.
+//! overwrites, retires or resyncs the other. Two clusters of the same generation are foreign to each other too, if each
+//! has been in strong mode with its own voters. While such a link is up, the diagnosis at both ends reports the split.
 //!
-//! A node that learns that its generation was replaced is *superseded*. It keeps its data, but stops serving clients
-//! and accepts no new members, because the writes that it acknowledged would be lost when it rejoins.
+//! Example: A, B and C form a cluster. B and C fail, and the operator recovers A as generation 1. When B returns and
+//! meets A, it learns that its generation was replaced, and is then *superseded*. It keeps its data, but stops serving
+//! clients and accepts no new members, because any write that it acknowledged would be lost when it rejoins.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,8 @@ pub(crate) use recover::{RecoveryPlan, RecoveryRefused};
 pub(crate) struct BackupSource {
     generation: Generation,
     epoch: Epoch,
-    /// Whether the node was fenced for a switch, or had voters and did not serve requests locally.
+    /// Whether the node had stopped writing for a mode switch, or had voters and did not serve requests from its own
+    /// copy. `fork` then treats the backup like one from strong mode.
     is_switching: bool,
     /// Whether the node needed a majority of the voters, and had none.
     has_lost_quorum: bool,
@@ -49,8 +51,10 @@ pub(crate) struct BackupSource {
 #[derive(Debug, Default)]
 pub(crate) struct Generations {
     peers: BTreeMap<NodeId, PeerGeneration>,
-    /// Since when this process has been merging the survivors' data.
+    /// At the coordinator of a quorum-loss recovery, since when it has been fetching the surviving members' data. A
+    /// restart resets this.
     merging_since: Option<Time>,
+    /// The last warning about other generations, so that it is not repeated.
     last_warning: Option<String>,
 }
 
@@ -64,20 +68,22 @@ struct PeerGeneration {
     /// The number of the peer's generation.
     number: u32,
     epoch: Epoch,
-    /// The peer's voter id, if it has lost that voter's records.
+    /// The peer's voter id, if it has lost its consensus records and so cannot vote under that id any more.
     lost_vote: Option<Voter>,
-    /// The peer's version vector after it joined the running recovery.
+    /// During a quorum-loss recovery, the peer's version vector, once the peer is in the new generation.
     vector: Option<VersionVector>,
 }
 
 impl BackupSource {
     /// Appends the first journal records of a directory that is restored from the backup. They begin a new generation
-    /// with the random id `id`. `epoch` is the latest epoch of any cell, the only sign of the mode in a 0.1.0 backup.
-    /// `vector` is the backup's version vector.
+    /// with the random id `id`. `vector` is the backup's version vector.
+    ///
+    /// `epoch` is the latest epoch of any cell in the backup. A backup of release 0.1.0 does not record its node's
+    /// epoch, so only the cells show in which mode it was taken.
     pub(crate) fn fork(&self, id: u64, epoch: Epoch, vector: &VersionVector, append: &mut Append) {
         let epoch = epoch.max(self.epoch);
-        // A backup from eventual mode is a *seed*: the restored node may rejoin the cluster that the backup came from.
-        // Any other backup begins a separate cluster, in a later epoch.
+        // A node that is restored from a backup of eventual mode (`Seeded`) may rejoin the cluster that the backup came
+        // from. Any other backup begins a separate cluster, in a later epoch.
         let (kind, epoch) = if !epoch.is_strong() && !self.is_switching {
             (Kind::Seeded, epoch)
         } else {
@@ -85,10 +91,11 @@ impl BackupSource {
         };
         let mut generation = Generation { kind, ..self.generation.recovered(id, epoch, vector) };
         if !self.has_lost_quorum {
-            // Starting a copy of a healthy cluster must not stop the original, so do not list its generation as
-            // replaced.
+            // `recovered` has added the backup's generation to `replaced`, whose nodes stop serving when they meet this
+            // one. Starting a copy of a healthy cluster must not stop the original, so remove it again.
             generation.replaced.pop();
         }
+        // In a separate cluster, the first start retires the members that the backup lists.
         let has_old_roster = kind == Kind::Restored;
         let lineage = Lineage { has_old_roster, ..Lineage::new(generation, None) };
         let mut hard_state = HardState { lineage, ..HardState::default() };
@@ -110,7 +117,8 @@ impl Generations {
         matches!(relation, Some(Relation::Foreign | Relation::Split))
     }
 
-    /// The linked foreign peers that are not superseded, and so serve as another cluster. Each comes with its name.
+    /// The linked foreign peers that are not superseded, and so still serve clients as a separate cluster. Each comes
+    /// with its name.
     pub(crate) fn separate_peers(&self, view: View<'_>) -> Vec<(NodeId, Option<String>)> {
         let foreign = view.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
         foreign
@@ -160,8 +168,9 @@ impl Generations {
         }
     }
 
-    /// Whether a strong-mode message that a peer sent in `epoch` belongs to this generation. A peer that has sent no
-    /// handshake yet is trusted only in generation 0. This node's messages to itself always belong.
+    /// Whether a strong-mode message that a peer sent in `epoch` belongs to this generation. If the peer has sent no
+    /// handshake yet, its message is accepted only if this node is in generation 0. This node's messages to itself are
+    /// always accepted.
     pub(crate) fn shares_generation(&self, view: View<'_>, peer: NodeId, epoch: Epoch) -> bool {
         let generation = &view.hard_state.lineage.generation;
         match self.peers.get(&peer) {
@@ -170,8 +179,8 @@ impl Generations {
         }
     }
 
-    /// Stores a peer's generation. If that reveals a split, warns the operator, but not twice in a row with the same
-    /// text.
+    /// Stores a peer's generation. If the peer is of another generation or this node is superseded, warns the operator,
+    /// but not twice in a row with the same text.
     fn record_peer(&mut self, cx: &mut Context<'_>, peer: NodeId, peer_state: PeerGeneration) {
         let may_warn = peer_state.relation == Relation::Foreign || cx.hard_state.is_superseded();
         let peers = &mut self.peers;
@@ -218,7 +227,8 @@ impl Generations {
         self.record_peer(cx, peer, peer_state);
     }
 
-    /// Moves this node to another generation. Every link needs a new handshake.
+    /// Moves this node to the generation in `lineage`. Gossip with each peer stops until its next handshake shows which
+    /// generation it is in.
     pub(crate) fn move_to_generation(&mut self, cx: &mut Context<'_>, lineage: Lineage) {
         cx.state.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
         cx.hard_state.join_generation(lineage);

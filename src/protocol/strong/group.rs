@@ -7,19 +7,21 @@
 //! - The library calls the primary its *leader*.
 //! - The library's durable state is a sequence of *records*. A voter has *recorded* a slot once it has stored a
 //!   proposal for it.
-//! - Records are journalled in consecutively numbered *parts* of up to about 1 MiB. A record's *number* is that of its
-//!   part.
+//! - The journal stores records in consecutively numbered *parts* of up to about 1 MiB. A record's *number* is that of
+//!   its part, so several records can have the same number.
 //! - A *checkpoint* replaces all earlier records. The library writes one when the log is truncated.
 //! - A *configuration* is the voter set of a range of slots. A change takes effect some slots after it is decided.
 //! - The *window* is the number of slots that may be undecided at once. A *pipelined* log has a window above 1.
+//! - On fast links, the primary of a pipelined log starts slots in *waves*: new entries wait until the slots of the
+//!   last wave are decided, and then start together (`waves`).
 //!
 //! Invariants:
 //! - The library's records and messages pass through unchanged, and only the library counts votes.
 //! - A message that depends on records is sent only once they are durable: [`Group::persisted`].
-//! - A restart replays the records in order from the last checkpoint. Their parts are numbered, so a part that is in
-//!   both the journal and a snapshot counts once.
-//! - A voter whose records are lost, have gaps or are older than its peers have seen never uses its voter id again,
-//!   because it could contradict itself. It rejoins under a new id (`voter_set`).
+//! - A restart replays the records in order from the last checkpoint. A part may be in both the journal and a snapshot,
+//!   and its number ensures that it is replayed only once.
+//! - A voter could contradict its earlier votes if its records are lost, have gaps, or are older than what its peers
+//!   have seen of it. It then never uses its voter id again, and rejoins under a new one (`voter_set`).
 //!
 //! Sources: Tennage et al. 2023, "QuePaxa: Escaping the Tyranny of Timeouts in Consensus", SOSP; the crate's guide.
 
@@ -46,7 +48,7 @@ mod waves;
 /// An upper bound on an entry's overhead in a slot.
 const ENTRY_BYTES_EXTRA: usize = 1024;
 
-/// The most requests in `Group::early_requests`: one for each slot of the deepest pipeline.
+/// The most requests in `Group::future_requests`: one for each slot of the largest window.
 const EARLY_REQUESTS_MAX: usize = 64;
 
 /// An action that the caller must carry out for the library.
@@ -86,8 +88,8 @@ pub(crate) struct RecordBatch {
     pub(crate) number: u64,
     /// Whether they replace all earlier ones.
     pub(crate) replace: bool,
-    /// False if the batch has only decisions, and no message waits for it. Such a batch still needs a sync soon,
-    /// because the library may delay its next message until the batch is durable, and does not say so.
+    /// False if the records are only decisions, and no message waits for them. They still need a sync soon, because the
+    /// library may delay its next message until they are durable, without telling the caller that it waits.
     pub(crate) needs_sync_now: bool,
     /// The encoded consensus records.
     pub(crate) records: Vec<Bytes>,
@@ -115,12 +117,12 @@ struct Unsynced {
     gated_messages: Vec<(Voter, Bytes)>,
 }
 
-/// One voter's part of the log.
+/// One voter's instance of the consensus library, with its records and timers.
 pub(crate) struct Group {
     replica: Replica,
-    /// The link timing when this voter started, which fixes the library's window.
+    /// The timing that suited the links when this voter started. It has fixed the library's window.
     pub(crate) timing: Timing,
-    /// The current link timing.
+    /// The timing that suits the links now, by which the timers are delayed.
     current_timing: Timing,
     /// The time of the last call.
     now: Time,
@@ -130,17 +132,18 @@ pub(crate) struct Group {
     busy_until: Time,
     /// No timer fires before this.
     paused_until: Time,
-    /// Like `paused_until`, while the primary advances the log to a new voter set. It is cleared when the change takes
-    /// effect.
+    /// While the primary of a pipelined log decides the slots that precede a new voter set, no timer fires before this.
+    /// Otherwise every voter would propose for those slots too. It is cleared when the new set takes effect.
     changing_until: Option<Time>,
-    /// While timers fire without any slot being decided: when they first fired, and the extra delay for the next one.
+    /// Set while timers fire but no slot is decided: when the first of them fired, and the extra delay for the next.
     retrying: Option<(Time, Duration)>,
     congestion: timing::Congestion,
     waves: waves::Waves,
     voter: Voter,
     /// The library's actions that `take_actions` has yet to convert.
     actions: Vec<Action>,
-    /// The latest requests that arrived too far ahead of this voter's log, by slot.
+    /// The requests, by slot, that the library has dropped because they are too far ahead of this voter's log; see
+    /// `receive`.
     early_requests: BTreeMap<u64, Bytes>,
     /// The slot below which the next truncation drops the log, with the library's state at that slot.
     next_truncation: Option<(u64, Bytes)>,
@@ -160,7 +163,8 @@ pub(crate) struct Group {
     recorded_end: u64,
     /// The configurations, each as its first slot and its voters, primary first.
     configurations: Vec<(u64, Vec<Voter>)>,
-    /// Whether this voter has been in a configuration, and may still be needed for slots that it voted on.
+    /// Whether this voter has been in a configuration, and the library has not retired it since. It is false while the
+    /// voter is still joining.
     is_needed: bool,
 }
 
@@ -192,7 +196,8 @@ impl Group {
         // A reply can hold two batches, and the rest leaves room for headers.
         config.max_message_bytes = 2 * config.max_batch_bytes + 64 * 1024;
         timing.configure(&mut config);
-        // Release 0.1.0 abridged some records, which the library cannot read.
+        // Release 0.1.0 stored some decisions in an abridged form, which only refers to an earlier record. The library
+        // cannot read that form, so expand it.
         let records: Vec<_> = (0..)
             .zip(&records)
             .map(|(index, record)| unabridge(record, &records[..index]))
@@ -291,7 +296,7 @@ impl Group {
         result
     }
 
-    /// One past the highest slot that this voter has recorded.
+    /// One past the highest slot that this voter has recorded, or knows to be decided.
     pub(crate) fn recorded_end(&self) -> u64 {
         self.recorded_end.max(self.replica.commit_index())
     }
@@ -324,7 +329,8 @@ impl Group {
     pub(crate) fn receive(&mut self, now: Time, bytes: Bytes) {
         let purpose = Purpose::of(&bytes);
         if purpose == Purpose::Forward && self.awaits_wave(now) {
-            // A backup's entries wait for the next wave, unless too many are waiting.
+            // The message has entries that a backup forwards to this primary. They wait for the next wave, unless too
+            // many are waiting already.
             if let Some(overflow) = self.waves.queue_for_next_wave(bytes) {
                 self.feed(now, Input::Message(overflow));
             }
@@ -344,6 +350,8 @@ impl Group {
             }
         }
         self.feed(now, Input::Message(bytes));
+        // The log may have advanced. Pass in the saved requests that are now in range, and drop those for decided
+        // slots.
         let next_slot = self.committed();
         let accepted_end = next_slot + self.timing.slots_accepted_ahead();
         while let Some(first) =
@@ -357,7 +365,7 @@ impl Group {
         }
     }
 
-    /// Records that a fast-path request for `slot` is being sent.
+    /// Notes that the primary is sending a fast-path request for `slot`, which may begin or extend a wave.
     pub(crate) fn on_request_sent(&mut self, now: Time, slot: u64) {
         if self.is_pipelined() && self.current_timing.has_waves() {
             self.waves.record_slot(now, self.committed(), slot);
@@ -382,7 +390,7 @@ impl Group {
         has_entries
     }
 
-    /// Records that a slow-path request for `slot` is being sent.
+    /// Notes that a slow-path request for `slot` is being sent. The time until its reply measures congestion.
     pub(crate) fn on_slow_request_sent(&mut self, now: Time, slot: u64) {
         self.congestion.on_request(now, slot);
     }
@@ -409,17 +417,19 @@ impl Group {
 
     /// When to call `wake`: the time of the library's next timer, plus delays that the library does not know about.
     ///
-    /// A voter that is still joining waits longer than the configured voters. They do not accept its decisions, so they
-    /// would make no progress if it always retried a stalled slot first.
+    /// A voter that is still joining waits longer than the configured voters, because they do not accept its decisions.
+    /// If it were always the first to retry a stalled slot, they would make no progress.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let due = Time::START
             + Duration::from_nanos(self.replica.next_deadline()?.0).saturating_sub(self.clock_lead);
         let joining_delay = if self.is_needed {
             Duration::ZERO
         } else {
-            // Five hedge delays, each with the lag of slow links.
+            // `JOINING_VOTER_DELAY` is five hedge delays on a LAN. On slower links, each of the five is longer by
+            // `lag`.
             timing::JOINING_VOTER_DELAY + 5 * self.current_timing.lag()
         };
+        // With many undecided slots, allow time for the messages of each before they are all retried.
         let open_slots = u32::try_from(self.recorded_end() - self.committed())
             .unwrap_or(u32::MAX)
             .min(self.timing.window_slots());
@@ -435,8 +445,8 @@ impl Group {
         self.postpone_deadline(requested_at + timing::PRIMARY_TIMEOUT)
     }
 
-    /// Delays a deadline that suits a LAN, according to the links, their queues, the size of the proposals and any
-    /// pause.
+    /// Delays a deadline that was computed for a LAN. It allows for slower or congested links and for voters that are
+    /// storing a large proposal, and is never within a pause of the timers.
     fn postpone_deadline(&self, due: Time) -> Time {
         let lag = self.current_timing.lag().max(self.congestion.lag(due));
         let after_large_proposals = self.busy_until.clamp(due, due + timing::BUSY_MAX);
@@ -455,12 +465,14 @@ impl Group {
         self.paused_until = self.paused_until.max(until);
     }
 
-    /// Proposes copies of `entry` without the primary, one per slot. It fills the window, or stops at the slot at which
-    /// the next primary takes over. Returns false, and does nothing, if too few slots are free.
+    /// Fills slots with copies of `entry` without waiting for the primary, one copy per slot. The library replaces a
+    /// dead primary only after a number of slots, and `log::takeover` calls this to get through them quickly. It fills
+    /// the window, or stops at the slot at which the next primary takes over. Returns false, and does nothing, if too
+    /// few slots are free.
     ///
-    /// A backup waits for the primary for a *hedge* delay before it proposes an entry itself. Each entry has such a
-    /// timer, and gets a slot of its own if the timers fire one by one. This method fires them without waiting, by
-    /// advancing the library's clock. That is safe, because the library's safety never depends on timing.
+    /// Normally a backup proposes an entry itself only after a hedge delay. The library has one such timer per entry,
+    /// and gives each entry a slot of its own if their timers fire one by one. This method fires them without waiting,
+    /// by advancing the library's clock. That is safe, because the library's safety never depends on timing.
     pub(crate) fn pad_slots(&mut self, now: Time, entry: &Bytes) -> bool {
         let (next_slot, window) = (self.committed(), u64::from(self.timing.window_slots()));
         let next_configuration_start = parse_configurations(&self.core())
@@ -470,8 +482,8 @@ impl Group {
             .find(|first_slot| *first_slot > next_slot);
         let end = next_configuration_start.unwrap_or(u64::MAX).min(next_slot + window);
         let free_slots = end.saturating_sub(self.recorded_end());
-        // Each advance of the clock also brings retransmissions closer. So wait until half a window is free, unless
-        // these are the last slots before the next configuration.
+        // Advancing the clock also makes the library retransmit its undecided slots early. To do that rarely, wait
+        // until half a window is free, unless these are the last slots before the next configuration.
         if free_slots == 0 || free_slots < window / 2 && Some(end) != next_configuration_start {
             return false;
         }
@@ -495,7 +507,8 @@ impl Group {
             self.clock_lead = self.clock_lead.max(Time::from_nanos(due.0).since(self.now));
             let hedges_before = self.replica.metrics().hedged;
             self.wake(now);
-            // Entries whose timers fire together, such as older overdue ones, share one slot. So count at most one.
+            // If several entries' timers fire together, as those of older, overdue entries do, they all go into one
+            // slot. So a wake-up counts as at most one started slot.
             slots_to_start -= u64::from(self.replica.metrics().hedged > hedges_before);
         }
         true
@@ -569,7 +582,8 @@ impl Group {
 
     /// The primary, as far as this voter knows.
     ///
-    /// The library has no call for this, so it is parsed from the state, whose format the pinned version fixes.
+    /// The library has no call for this, so it is parsed from the core state. The crate's version is pinned, so that
+    /// format cannot change.
     pub(crate) fn primary(&self) -> Option<Voter> {
         let configurations = parse_configurations(&self.core())?;
         let (_, voters) = configurations
@@ -586,7 +600,8 @@ impl Group {
         latest.map(|(_, voters)| voters).unwrap_or_default()
     }
 
-    /// Whether this voter votes, is about to, or voted on slots whose decision too few current voters know.
+    /// Whether the log needs this voter: it votes or is about to. A removed voter also stays needed until enough
+    /// current voters know the decisions of the slots that it voted on.
     pub(crate) fn is_needed(&self) -> bool {
         self.is_needed
     }

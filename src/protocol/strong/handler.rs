@@ -81,8 +81,10 @@ impl Strong {
         };
         handler.handle(input);
         if handler.effects.contains(&Effect::HandshakeAll) {
-            // These handshakes may announce a new ledger. A following voter takes that ledger only from the log, and
-            // until then refuses the writes of a new epoch. So send the voters the decisions that batching has delayed.
+            // These handshakes may announce a new ledger, such as one with a new epoch. A voter that follows the log
+            // does not adopt a ledger from a handshake, but waits until it has applied the slot that changed it. Until
+            // then it refuses the new epoch's writes. Batching may be delaying the message that tells it of that slot,
+            // so send all delayed decisions now.
             handler.log.send_decisions(handler.state, now, handler.output);
             handler.effects.dedup();
         }
@@ -102,7 +104,8 @@ impl InputHandler<'_> {
                     return self.requests.answer(requester, Outcome::failed(Refusal::OutOfMemory));
                 }
                 let operation = task.encode_at(self.state.level().get(), is_memory_full);
-                // Only reads need `in_order`, because writes always keep their order.
+                // `in_order` makes a read wait for its client's earlier writes. A write needs no such flag, because
+                // writes always keep their order. (`task.step` is what the task does.)
                 let in_order = in_order && !task.step.is_write();
                 self.dispatch(
                     requester,
@@ -112,7 +115,7 @@ impl InputHandler<'_> {
             In::Call(requester, call) => self.dispatch(requester, call),
             In::Switch(token, order) => {
                 if order.voters.is_some() && !order.dry_run {
-                    // Record that the operator has set the number of voters.
+                    // Record that the operator has chosen the number of voters, so that it is no longer a default.
                     self.roster.fix_voters();
                     self.log.poll_now(self.now);
                 }
@@ -126,7 +129,7 @@ impl InputHandler<'_> {
                 self.step(|control, cx| control.late.on_handshake(cx, from.peer, handshake))
             }
             In::PeerAhead => {
-                // The peer's position is unknown, but it has applied at least one more slot.
+                // How far the peer is in the log is unknown, but it has applied at least one slot more than this node.
                 self.log.record_peer_slots(self.hard_state, self.hard_state.ledger.slot + 1)
             }
             In::PeerBehind(peer) => self.log.report_instead_of_delta(
@@ -142,6 +145,7 @@ impl InputHandler<'_> {
                 self.log.retime(self.state, self.gossip.peers(), self.hard_state, self.now);
             }
             In::LinkDown(peer) => {
+                // The last reading of this peer's wall clock can no longer be trusted.
                 self.log.time.invalidate_reading(self.hard_state, peer);
                 self.control.voters.primary.link_down(peer);
                 self.with_requests(|requests, cx| requests.on_link_down(cx, peer));
@@ -150,6 +154,7 @@ impl InputHandler<'_> {
 
             In::Settle => self.settle(),
             In::Poll => self.poll(),
+            // `has_group` says whether the cluster has voters yet.
             In::PollSoon if self.hard_state.has_group() => self.log.poll_now(self.now),
             In::PollSoon => {}
             In::Flush => self.propose_all(),
@@ -160,11 +165,15 @@ impl InputHandler<'_> {
             In::Decided(slot, entries) => self.apply_slot(slot, entries),
             In::ClockSet => self.log.on_clock_set(self.now),
 
+            // The "flag" is `--consistency`. A start requests a mode switch if it differs from the flag of the node's
+            // previous start, or for a new node from that of the member that it replaces.
             In::Launched => self.step(|control, cx| control.switch.store_flag(cx)),
             In::Replaces(member) => self.step(|_, cx| mode::inherit_flag(cx, member)),
             In::StopFollowing => self.log.stop_following(self.state, self.hard_state, self.output),
             In::Joined(orphans) => {
                 self.orphans.keep_all(self.state, orphans, self.output);
+                // If a switch to strong mode had left this member out, the join has brought it back. `rejoin` clears
+                // that mark, and returns whether it was set.
                 if self.hard_state.rejoin() {
                     self.state.record_hard_state(self.hard_state, self.output);
                 }
@@ -182,6 +191,7 @@ impl InputHandler<'_> {
             In::Prefer(replicas) => self.control.voters.primary.prefer(replicas),
 
             In::Recover(plan) => {
+                // `fork` describes the new generation, which branches off from this node's history.
                 let lineage = self.step(|control, cx| control.generations.fork(cx, plan));
                 self.join_generation(lineage);
             }
@@ -200,7 +210,8 @@ impl InputHandler<'_> {
         service::state(self.view(), &self.control.switch)
     }
 
-    /// Runs one *step*, which is a call into a part of [`Control`], and then the follow-up work that it has queued.
+    /// Runs one *step*: a call into a part of [`Control`], which consists of the voter set, the mode switch, the
+    /// generations and the late writes. Then carries out the follow-ups that the call has queued in `Context::next`.
     fn step<T>(&mut self, step: impl FnOnce(&mut Control, &mut Context<'_>) -> T) -> T {
         let (now, startup, next) = (self.now, self.startup, Vec::new());
         let Self {
@@ -264,6 +275,7 @@ impl InputHandler<'_> {
         )
     }
 
+    /// Borrows the components that are needed to apply the log's entries.
     fn applier(&mut self) -> Applier<'_> {
         let writer = WritePath {
             state: self.state,

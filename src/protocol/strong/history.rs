@@ -1,14 +1,15 @@
-//! Which history a replica belongs to, and how it relates to a peer's.
+//! Compares this replica's history with a peer's, to decide whether the two may exchange data, and which of them must
+//! adopt the other's generation or voters.
 //!
-//! A history forks in three ways, each with its own stored form:
-//! - An operator recovers or restores the cluster (`Generation::replaced`).
-//! - The only voter loses its records, and begins a successor group (`InitialConfig::succeeds`).
-//! - Voters without a majority are replaced in eventual mode (`Ledger::replaced`).
+//! A *group* is one replicated log with its voters. A cluster's history can fork in three ways, and each is stored in a
+//! different place:
+//! - An operator recovers or restores the cluster, which begins a new generation (`Generation`).
+//! - The only voter loses its consensus records, and begins a successor group (`InitialConfig::succeeds`).
+//! - In eventual mode, a group that has lost its majority is replaced by a new group (`Ledger::replaced`).
 //!
-//! A *group* is one log with its voters. It has been *used* if it has opened a strong epoch. A node is *superseded* if
-//! its cluster was recovered without it.
+//! A node is *superseded* if it has learned that its cluster was recovered without it.
 //!
-//! Only [`History`] compares these forms, and both ends of a link reach matching results.
+//! Only [`History`] compares these forks. Both ends of a link run the same comparison, and reach matching results.
 
 use std::cmp::Reverse;
 use std::sync::LazyLock;
@@ -27,12 +28,14 @@ pub(crate) struct History<'a> {
     node: NodeId,
     /// The node's generation, and any recovery that is running in it.
     lineage: &'a Lineage,
-    /// The group that the node has consented to. `ledger` is present once that group's log has begun.
+    /// The initial configuration of the group that the node has agreed to belong to.
     group: Option<&'a InitialConfig>,
+    /// That group's ledger, once its log has begun.
     ledger: Option<&'a Ledger>,
     vector: &'a VersionVector,
-    /// If true, both sides come from the same cluster. Their vectors may not show that, because the fold may have
-    /// dropped their common origins.
+    /// Whether this side has applied a fold that the other side has missed. That proves that both come from the same
+    /// cluster. Their version vectors may not show it, because the fold may have dropped all origins that they had in
+    /// common.
     has_fold_that_other_missed: bool,
 }
 
@@ -46,9 +49,9 @@ pub(crate) enum Relation {
     Same,
     /// This node moves to the peer's generation.
     Join,
-    /// One side is about to move to the other's generation.
+    /// Not the same generation yet, but one side is expected to move to the other's.
     Pending,
-    /// Another generation.
+    /// Neither side moves to the other's generation, so they exchange no data.
     Foreign,
     /// The same generation, but another voter group, and neither side can adopt the other's.
     Split,
@@ -61,7 +64,7 @@ pub(crate) enum GroupAction {
     Keep,
     /// Adopt the peer's group.
     Adopt,
-    /// Adopt the group that this member's sole voter has begun after it lost its records.
+    /// Adopt the peer's group, which the only voter of this member's group began after it had lost its records.
     AdoptSuccessor,
     /// Stay separate, because each group has a history that the other lacks.
     StaySeparate,
@@ -71,7 +74,7 @@ impl<'a> History<'a> {
     /// This replica's history, and that of the peer that sent a handshake.
     pub(crate) fn pair(view: View<'a>, peer: NodeId, handshake: &'a Handshake) -> (Self, Self) {
         static ORIGINAL: LazyLock<Lineage> = LazyLock::new(Lineage::default);
-        // `knows` is the peer's view of the voters and of its generation.
+        // The handshake's `knows` field has the peer's group and generation. A peer that omits it is in generation 0.
         let (group_info, vector) = (handshake.knows.as_deref(), &handshake.digest.0);
         let ours = Self {
             node: view.state.config().node,
@@ -90,16 +93,19 @@ impl<'a> History<'a> {
             group: group_info.and_then(|info| info.initial_config.as_ref()),
             ledger: group_info.and_then(|info| info.ledger.as_ref()),
             vector,
-            // The peer sends this special rank if this node has missed the peer's fold.
+            // A peer that sees that this node has missed its fold says so with the special rank `SUCCESSOR`.
             has_fold_that_other_missed: handshake.rank.members == Rank::SUCCESSOR,
         };
         (ours, theirs)
     }
 
+    /// Decides how the peer's generation relates to this node's. Never returns `Split`, which the caller derives from
+    /// `compare_voter_groups`.
     pub(crate) fn compare_generations(&self, theirs: &Self) -> Relation {
         if self.generation().id == theirs.generation().id {
-            // A superseded node accepts no new members. So if only one side is superseded, and the two share no writes,
-            // they stay apart.
+            // Equal ids do not prove that both were in one cluster, because every new node starts in generation 0. A
+            // new node must not join a superseded one. So if only one side is superseded, the two must also have writes
+            // in common.
             let agree_on_being_superseded =
                 self.lineage.superseded_by.is_some() == theirs.lineage.superseded_by.is_some();
             if agree_on_being_superseded || self.shares_writes_with(theirs) {
@@ -116,16 +122,20 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Compares the voter groups within one generation. Returns `None` unless the two sides have different groups.
-    /// `epoch` is this replica's.
+    /// Decides what this member does about a peer of the same generation that belongs to another group. `epoch` is this
+    /// replica's.
+    ///
+    /// Returns `None` if both are in the same group, or if one side has no group or no log yet. Only a member whose
+    /// group succeeds the peer's needs no log of its own for an answer.
+    /// That member gets `Keep` even before its new log has begun.
     pub(crate) fn compare_voter_groups(&self, other: &Self, epoch: Epoch) -> Option<GroupAction> {
         let (ours, theirs, their_ledger) = (self.group?, other.group?, other.ledger?);
         if ours.succeeds.contains(&theirs.id) {
             return Some(GroupAction::Keep);
         }
         let ledger = self.ledger.filter(|_| ours.id != theirs.id)?;
-        // A successor group has one first voter, its initiator. If that node was also the only voter that we know of,
-        // the old group cannot have continued without it.
+        // A successor group starts with one voter, the node that began it. If that node is also the only voter of our
+        // group, our group cannot have decided anything without it. So nothing is lost by adopting the successor.
         let initiator = theirs.voters.values().next();
         let was_alone = ledger.voter_set.values().all(|node| Some(node) == initiator);
         if theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
@@ -152,8 +162,9 @@ impl<'a> History<'a> {
         fork.origins.iter().any(|origin| self.vector.origin(*origin).is_some())
     }
 
-    /// Whether this node is new to the other's cluster, and may join it: it has never forked, been in strong mode or
-    /// folded, and has no writes from before the other's generation. The other must not be superseded.
+    /// Whether this node is a newcomer that may join the other's cluster. A newcomer is in generation 0, has never been
+    /// in strong mode or applied a fold, and has no writes from before the other's generation began. The other node
+    /// must not be superseded.
     fn is_new_to(&self, other: &Self) -> bool {
         *self.lineage == Lineage::default()
             && self.last_strong_epoch().is_none()
@@ -162,13 +173,16 @@ impl<'a> History<'a> {
             && other.lineage.superseded_by.is_none()
     }
 
-    /// Whether this node moves to the other's generation. It does if it is
-    /// - a survivor that a running recovery names,
-    /// - a new node,
-    /// - *seeded* (restored from a backup taken in eventual mode) from the other's cluster, which has been in eventual
-    ///   mode ever since the backup, or
-    /// - restored from the same cluster as the other, and neither has voters yet. Of two such nodes, the one whose
-    ///   generation has the higher kind and id moves.
+    /// Whether this node leaves its generation for the other's. There are four cases:
+    /// 1. The other node is in a running recovery, which replaces this node's generation and names this node as a
+    ///    survivor. While that recovery runs, no other case applies.
+    /// 2. This node is a newcomer (`is_new_to`).
+    /// 3. This node was restored from a backup that the other's cluster took in eventual mode (`Kind::Seeded`), and
+    ///    that cluster has stayed in eventual mode ever since. This node then rejoins it.
+    /// 4. Both nodes were restored from backups of the same generation, and the other has no log yet. Only one of them
+    ///    may move: the one whose generation has the higher (kind, id).
+    ///
+    /// Cases 3 and 4 also require that this node has no log yet, and that neither node is superseded.
     fn moves_to(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.generation(), other.generation());
         if let Some(merging) = &other.lineage.merging {
@@ -184,6 +198,8 @@ impl<'a> History<'a> {
         if ours.kind == Kind::Seeded && ours.parent == theirs.id {
             let is_eventual =
                 |ledger: &Ledger| ledger.mode() == Mode::Eventual && ledger.phase == Phase::Settled;
+            // Unrelated clusters all have the generation id 0, so the parent's id does not prove where the backup is
+            // from.
             let is_backups_cluster =
                 other.has_writes_from_before(ours) || other.has_fold_that_other_missed;
             return is_backups_cluster
@@ -207,8 +223,8 @@ impl<'a> History<'a> {
         if ours.id == theirs.id {
             return other.lineage.superseded_by.filter(|_| self.shares_writes_with(other));
         }
-        // Unrelated clusters are all generation 0, so there the id proves nothing, and this node must have writes from
-        // before the fork.
+        // Every cluster begins with the generation id 0, so finding that id in `replaced` does not prove that the
+        // other's recovery was of our cluster. A node in generation 0 must also have writes from before that recovery.
         let is_related = ours.kind != Kind::Original || self.has_writes_from_before(theirs);
         (is_related && theirs.replaced.contains(&ours.id)).then_some(theirs.number)
     }
@@ -216,8 +232,11 @@ impl<'a> History<'a> {
 
 /// Decides which of two voter groups adopts the other, or that they stay separate. Both sides reach matching results.
 ///
-/// A group that has been used since the fork wins over one that has not. Otherwise, among related groups, the later
-/// epoch wins, and then the longer chain of replacements. The lower id breaks a tie.
+/// The first of these rules that tells the groups apart picks the winner:
+/// 1. A group that has opened a strong epoch since the two forked beats one that has not. For unrelated groups, any
+///    strong epoch counts.
+/// 2. If the groups are related, the one in the later epoch wins, and then the one that has replaced more groups.
+/// 3. The lower id wins.
 fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction {
     let fork = fork_epoch(ours, theirs);
     let was_used = |(_, ledger): GroupRef<'_>| {
@@ -231,14 +250,18 @@ fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction
     } else {
         (GroupAction::Adopt, theirs, ours)
     };
-    // The loser cannot adopt the winner if that would discard a strong epoch, or take its epoch back.
+    // The loser must not adopt the winner if it would have to discard a strong epoch of its own, or return to an
+    // earlier epoch.
     let ((_, winning_ledger), (_, losing_ledger)) = (winner, loser);
     let is_loser_ahead = fork.is_some() && losing_ledger.epoch > winning_ledger.epoch;
     if was_used(loser) || is_loser_ahead { GroupAction::StaySeparate } else { action }
 }
 
-/// Returns the epoch in which two groups forked: when one replaced the other, or when the first of them replaced their
-/// latest common ancestor. Returns `None` if they are unrelated.
+/// Returns the epoch in which two groups forked, or `None` if they are unrelated.
+///
+/// If one group replaced the other, that is the epoch of the replacement. Otherwise both may descend from a third
+/// group, which one side replaced in epoch 4, say, and the other in epoch 6. They then forked in epoch 4. If there are
+/// several such ancestors, the latest counts.
 fn fork_epoch(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> Option<Epoch> {
     let replaced_in = |(_, ledger): GroupRef<'_>, id| {
         ledger.replaced.iter().find(|(group, _)| *group == id).map(|(_, epoch)| *epoch)

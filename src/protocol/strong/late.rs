@@ -1,8 +1,8 @@
 //! Late writes: the writes of a member that missed a switch to strong mode.
 //!
-//! They lie outside the switch's *base*, the writes with which the strong epoch began. A late write keeps its dot and
-//! stamp, and merges like any other. But in strong mode all voters must merge it at the same slot, so it may not spread
-//! by gossip first:
+//! A strong epoch begins with a fixed set of writes, its *base*. A member that was absent during the switch may have
+//! writes that the base lacks. Such a late write keeps its dot and stamp, and merges like any other. But in strong mode
+//! all voters must merge it at the same slot of the log, so it may not spread by gossip first. Instead:
 //!
 //! 1. The member finds its late writes as it enters the epoch ([`detect_late_writes`]). It then makes client requests
 //!    wait, sends no data to its peers and does not follow the log.
@@ -45,37 +45,44 @@ pub(crate) use expired::delete_expired;
 /// The pause after a batch has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// The smallest size limit of a batch, with which a member starts below wire level 25. Those levels have no large-value
-/// transfers, so every vote and every retry of the log sends a whole batch again. A batch that is too large for the
-/// link would outlast the log's timers, and their retries would slow it further.
+/// The smallest size limit of a batch. Below wire level 25, a member starts with this limit.
+///
+/// Those levels have no large-value transfers, so every vote and every retry of the log sends the whole batch again. If
+/// a batch took longer to send than the log's timers allow, the log would retry, and each retry would slow the link
+/// further.
 const BATCH_BYTES_MIN: usize = 2 << 10;
 
-/// Without large-value transfers, the size limit doubles if the last batch merged within this time, and halves
-/// otherwise.
+/// Below wire level 25, the size limit adapts to the link. It doubles if the last batch merged within this time, and
+/// halves otherwise.
 const QUICK_MERGE_TIME: Duration = Duration::from_millis(25);
 
 /// The progress of steps 2 to 4. The late dots themselves are in the store.
 #[derive(Debug, Default)]
 pub(crate) struct LateWrites {
-    /// The vector that this member must reach before it sends a batch, and the peer that reported it after readmitting
-    /// this member. It includes every tombstone that a voter may have collected without waiting for this member. A late
-    /// write that loses to such a tombstone must be dropped here, or it would revive the key at that voter.
+    /// The target of step 2 in strong mode: a peer that has readmitted this member, and the vector that it reported
+    /// then. This member sends no batch until it has all dots of that vector.
+    ///
+    /// Suppose that this member wrote a key while it was away, and the cluster deleted that key with a higher stamp.
+    /// Until the readmission, a voter may have collected the tombstone without waiting for this member. That voter
+    /// would accept the late write, and the key would be back. The vector includes every such delete, so this member
+    /// drops the late write itself while it catches up.
     catch_up_to: Option<(NodeId, VersionVector)>,
     /// Whether the late writes were checked for one that would delete only part of a stream.
     has_checked_streams: bool,
     /// The dots of the batch in flight.
     dots_in_flight: Option<VersionVector>,
+    /// When the last batch was sent.
     sent_at: Time,
     /// The size limit of the last batch.
     bytes_max: usize,
     /// No batch is sent before this time.
     retry_at: Time,
-    /// The last dot of each origin that still had late dots when this member resumed serving.
+    /// Set in step 4: the last dot of each origin that still had late dots then. See `take_resumed_late_dots`.
     resumed_late_dots: Vec<Dot>,
 }
 
-/// Step 1: checks this replica's data against the base of a strong epoch that is new to it. Records in the hard state
-/// whether the replica has late writes or needs a resync.
+/// Step 1: checks this replica's data against the base of the last strong epoch (`ledger.opened`), if that epoch is new
+/// to the replica. Records in the hard state whether the replica has late writes or needs a resync.
 pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState) {
     let ledger = &hard_state.ledger;
     let Some(strong_epoch) =
@@ -83,13 +90,15 @@ pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState)
     else {
         return;
     };
-    // A late delete whose tombstone was collected has no cell to send, so it needs a resync, which writes the tombstone
-    // again. A member that was fenced for this epoch has all its deletes in the base.
+    // This member may have deleted a key while it was away, and collected the tombstone since. Its horizon then has
+    // dots that the base lacks. No cell is left to send for such a delete, so the member needs a resync, which writes
+    // the tombstone again. This does not apply to a member that was fenced for this epoch: it took part in the switch,
+    // so the base has all its deletes.
     let has_collected_late_deletes =
         hard_state.fenced < strong_epoch.epoch && !strong_epoch.base.0.covers(state.horizon());
-    // Late writes can merge only if the strong epoch began at wire level 24 or later. `legacy` is the last one that did
-    // not. Release 0.4.0 re-issued the writes that missed such an epoch, under new dots. Another member may have done
-    // that with the same writes, and merging ours would then apply them twice.
+    // `legacy` is the last strong epoch that began below wire level 24. Writes that missed it cannot merge. Release
+    // 0.4.0 handled such writes by writing them again under new dots. If another member has done that with the same
+    // writes, merging ours would apply them twice.
     let has_missed_legacy_epoch =
         Some(state.epoch()) < strong_epoch.extension.legacy && state.store().has_data();
     if hard_state.left_out
@@ -115,11 +124,12 @@ pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
     }
 }
 
-/// Whether this replica applied a fold before the last strong epoch, and that epoch's base has neither this fold nor a
-/// later one. All members must begin a strong epoch with the same fold, so this one is invalid.
+/// Whether this replica applied a fold that the rest of the cluster did not have when the last strong epoch began. All
+/// members must begin a strong epoch with the same fold, so such a fold is invalid.
 ///
-/// A vector names its latest fold by a special dot, the fold's *marker*. The marker's sequence number is the fold's
-/// *floor*, which is higher for each later fold.
+/// That is the case if the fold is from before that epoch, and the epoch's base has neither this fold nor a later one.
+/// A vector names its latest fold by a special dot, the fold's *marker*. The marker's sequence number, which `floor`
+/// returns, is higher for each later fold.
 fn has_invalid_fold(cx: &Context<'_>) -> bool {
     let (Some(fold), Some(strong_epoch)) = (cx.state.fold(), &cx.hard_state.ledger.opened) else {
         return false;
@@ -138,8 +148,9 @@ pub(crate) fn has_unmergeable_cells(state: &Replicated, ledger: &Ledger) -> bool
     cells.any(|(stamp, cell)| is_late(ledger, stamp, &cell) && !ledger.can_merge(stamp, &cell))
 }
 
-/// This replica's dots that are in neither the last strong epoch's base, nor its log, nor this replica's fold. They
-/// include all late writes, but also roster entries and writes of later epochs.
+/// Returns the dots of this replica that may be late. They are those of its vector, without the last strong epoch's
+/// base, without the writes of that epoch's log, and without the dots that this replica's fold has already dropped.
+/// Besides all late writes, the result includes roster entries and writes of later epochs, which `is_late` filters out.
 pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector {
     let Some(strong_epoch) = &ledger.opened else { return VersionVector::default() };
     let (mut dots, mut folded) =
@@ -225,7 +236,11 @@ impl LateWrites {
         }
         let (store, ledger) = (cx.state.store(), &cx.hard_state.ledger);
         if !std::mem::replace(&mut self.has_checked_streams, true) {
-            // A wall time of 0 makes no key count as expired.
+            // A late write that replaces a whole key, such as `DEL`, removes only the cells with lower stamps. In a
+            // stream it could remove the older entries and leave the newer ones. A resync sets such a write aside as an
+            // orphan.
+            //
+            // Read at wall time 0, so that no key counts as expired.
             let cuts_stream = |(stamp, cell)| {
                 is_late(ledger, stamp, &cell)
                     && deletes_part_of_stream(store, WallTime(0), stamp, &cell)
@@ -251,8 +266,8 @@ impl LateWrites {
         None
     }
 
-    /// Takes `resumed_late_dots`. Another replica must have these dots before it serves this node's clients, or the
-    /// clients would miss their own writes.
+    /// Returns and clears `resumed_late_dots`, for the node's route in a partitioned cluster. Another replica must have
+    /// these dots before it serves this node's clients, or the clients would miss their own writes.
     pub(crate) fn take_resumed_late_dots(&mut self) -> Vec<Dot> {
         std::mem::take(&mut self.resumed_late_dots)
     }
@@ -260,10 +275,12 @@ impl LateWrites {
     /// Whether step 2 is done: no resync is pending, and this member has the cluster's writes. In strong mode those are
     /// `catch_up_to`. In eventual mode they are all writes of the last strong epoch.
     fn has_caught_up(&mut self, cx: &Context<'_>) -> bool {
-        // A peer that can no longer deliver its writes is no target. The next handshake sets another.
+        // If the link to the target's peer is down or no longer brings its writes, this member may never reach that
+        // vector. Drop the target, so that the next handshake sets a new one.
         self.catch_up_to.take_if(|(peer, _)| !accepts_writes_from(cx, *peer));
         let has_reached_target =
             || self.catch_up_to.as_ref().is_some_and(|(_, vector)| cx.state.has_all(vector));
+        // `source` is the peer whose full copy this member is fetching.
         let needs_full_copy = cx.hard_state.left_out
             || cx.state.integrity().is_resyncing()
             || cx.gossip.source().is_some();
@@ -292,8 +309,10 @@ impl LateWrites {
     }
 }
 
-/// Whether gossip has brought this member late writes that have yet to go through the log. That is so if the voter
-/// `peer`, whose vector is `theirs`, lacks them although it is not behind in the log.
+/// Whether gossip has brought this member late writes that have yet to go through the log.
+///
+/// The evidence is the vector `theirs` of the voter `peer`. If that voter lacks some of this member's late writes
+/// although it is not behind in the log, then the log has not merged them.
 fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     let ledger = &cx.hard_state.ledger;
     let Some(strong_epoch) = ledger.opened.as_ref().filter(|_| ledger.merges_late_writes()) else {
@@ -302,9 +321,10 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
     let dots_peer_lacks = beyond_base(cx.state, ledger).without(theirs);
     let peer_has_our_log_writes =
         || cx.state.vector().without(theirs).origin(strong_epoch.origin).is_none();
-    // The peer must also have as many of the log's cells as the ledger counts. This member may know of the slot that
-    // merged the late writes only from the ledger, and lack that slot's dots. A peer that is still before that slot
-    // would then pass the check above.
+    // The check above is not enough if this member is behind too. Suppose that slot 10 merged the late writes, and this
+    // member has a copy of the ledger from after that slot, but not the slot's dots. A peer at slot 9 would pass the
+    // check, although it lacks the late writes only because it is behind. So the peer must also have as many of the
+    // log's cells as the ledger counts.
     let peer_has_reached_ledger =
         || theirs.origin(strong_epoch.origin).map_or(0, |held| held.last()) >= strong_epoch.count;
     cx.hard_state.is_strong_mode()
@@ -319,9 +339,10 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
             .any(|(stamp, cell)| is_late(ledger, stamp, &cell))
 }
 
-/// Whether the voter `peer` lacks deletes whose tombstones this member has collected. The voter would wait for this
-/// member's full copy, but a member with late writes sends no data. So this member must resync instead, which writes
-/// those deletes again as late writes.
+/// Whether the voter `peer` lacks deletes whose tombstones this member has collected.
+///
+/// The voter could get those deletes only from this member's full copy. But a member with late writes sends no data, so
+/// the voter would wait in vain. This member must resync instead, which writes those deletes again as late writes.
 fn voter_lacks_collected_deletes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     cx.hard_state.is_strong_mode()
         && !cx.hard_state.left_out

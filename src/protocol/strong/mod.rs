@@ -4,32 +4,37 @@
 //! apply it with the same code as eventual mode. The results are ordinary writes under the log's own origin. Non-voters
 //! get those writes by gossip, and forward their clients' requests to a voter. Reads are linearizable at every member.
 //!
-//! A voter that *follows* the log takes these writes only from the log, because an operation must see the same data at
-//! every voter. If the entries that it lacks were truncated, it stops following until a state transfer.
+//! A voter that *follows* the log computes these writes itself, slot by slot, and does not accept them by gossip.
+//! Otherwise it could run an operation on newer data than the other voters did. If it lacks entries that the others
+//! have truncated, it stops following until one of them sends it the missing cells, in a *state transfer*.
 //!
-//! The first switch bootstraps the voter group, which continues to exist in eventual mode to decide switches. The
-//! *ledger* holds the decided epoch and voter set; non-voters and lagging voters learn it from handshakes. A member's
-//! *hard state* is its durable copy of the ledger, with its own vote and fence.
+//! The first switch to strong mode creates the voter set. The voters remain in eventual mode, to decide later switches.
+//! The *ledger* records the epoch and the voter set that the log has decided; non-voters and lagging voters learn it
+//! from handshakes. A member's *hard state* is its durable copy of the ledger, with its own vote and fence. A member is
+//! *fenced* once it has durably promised to stop writing in eventual mode, which is a step of the switch.
 //!
 //! # Files
 //! - `event`, `status`, `service`: inputs and effects, read-only queries, and the service state.
 //! - `handler`: routes one input between the parts below.
-//! - `requests`: proposing, forwarding and holding requests; reads.
-//! - `recall`: when a state transfer skips slots, fetches the replies to this voter's requests in them from the other
-//!   voters.
+//! - `requests`: proposing requests, forwarding them to a voter, and making them wait; reads.
+//! - `recall`: a state transfer may skip slots with this voter's own requests. This fetches their replies from the
+//!   other voters.
 //! - `log`, `group`, `batching`: the log, the consensus library's wrapper, and how a busy primary sends fewer messages.
 //! - `applier`, `restoring`: turning decided calls and backups into writes.
-//! - `control` owns `mode`, `voters`, `generation` and `late`. `context` is what those four borrow from the replica.
+//! - `control`: owns the state of `mode`, `voters`, `generation` and `late`. `context` is what those four borrow from
+//!   the replica.
 //! - `mode`, `voters`: the mode switch; bootstrapping, changing and recovering the voter set.
 //! - `generation`, `history`: quorum-loss recovery, and comparing forked histories.
 //! - `late`, `orphans`: writes that missed a switch, and writes that cannot merge.
 //!
 //! # Invariants
-//! - A *fenced* member acknowledges no write in an eventual epoch. A strong epoch opens only when every member is
-//!   fenced or explicitly left out. The fenced members' writes form the *base*, which a majority of voters holds
-//!   durably.
-//! - In strong mode, an earlier write outside the base takes effect only at a slot of the log.
-//! - A member that serves locally is not fenced, so no strong epoch that includes it has begun.
+//! - A fenced member acknowledges no write in an eventual epoch. A strong epoch opens only when every member is fenced
+//!   or explicitly left out. It starts from the fenced members' writes, the *base*, which a majority of the voters has
+//!   stored durably.
+//! - A left-out member may have earlier writes that the base lacks. In strong mode, such a write takes effect only at a
+//!   slot of the log.
+//! - A member that serves requests from its own copy is not fenced. It therefore knows that no strong epoch has begun
+//!   in which it takes part.
 //!
 //! Sources: Schneider 1990, "Implementing Fault-Tolerant Services Using the State Machine Approach"; Liskov and Cowling
 //! 2012, "Viewstamped Replication Revisited", for views and recovery.
@@ -96,7 +101,7 @@ pub use StrongMessage as Word;
 /// The poll interval for pending work: a fraction of the delay that a client would notice.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The log and the mode at one member. [`Strong::handle`] changes it, and `status` answers questions about it.
+/// One member's state of the log and the mode. [`Strong::handle`] changes it, and the module `status` has the queries.
 #[derive(Debug)]
 pub(crate) struct Strong {
     hard_state: HardState,
@@ -107,7 +112,7 @@ pub(crate) struct Strong {
 }
 
 impl Strong {
-    /// Restores the state that was recovered from the journal.
+    /// Restores the state that was recovered from the journal. `consensus_records` are the consensus library's records.
     pub(crate) fn new(
         state: &mut Replicated,
         hard_state: HardState,
@@ -118,6 +123,7 @@ impl Strong {
             Control { switch: mode::Switch::new(state.config()), ..Control::default() };
         control.late.begin_catch_up(state, &hard_state);
         let mut requests = Requests::default();
+        // A restarted voter was not told which members went down in the meantime, so it has to find that out.
         if hard_state.is_strong_mode() && hard_state.voter.is_some() {
             requests.terms.record_restart();
         }
@@ -152,8 +158,9 @@ impl Strong {
         self.requests.end_run();
     }
 
-    /// Once this member has resumed serving after late writes, takes the last dot of each origin of those writes. The
-    /// router then sends this node's clients only to replicas that have these dots.
+    /// Once this member serves again after merging its late writes, takes the last dot of each origin of those writes.
+    /// In a partitioned cluster, another replica must have these dots before it serves this node's clients, or the
+    /// clients would miss their own writes.
     pub(crate) fn take_resumed_late_dots(&mut self) -> Vec<Dot> {
         self.control.late.take_resumed_late_dots()
     }

@@ -42,8 +42,8 @@ pub(crate) struct Switch {
 }
 
 /// Whether a node that has just started knows the mode. The cluster may have switched to strong mode while the node was
-/// off, so the node does not serve locally at once. The wait ends when a peer's handshake says that the peer serves
-/// locally, or after `Config::hesitates`.
+/// off, so the node does not serve in eventual mode at once. It waits until a peer's handshake says that the peer
+/// serves in eventual mode, or at most for the configured start-up wait (`Config::hesitates`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum ModeKnowledge {
     #[default]
@@ -66,7 +66,7 @@ impl Switch {
         self.knowledge != ModeKnowledge::Known
     }
 
-    /// Ends the wait for the mode, because a peer serves in eventual mode.
+    /// Ends the wait for the mode, because a peer serves in eventual mode or the time is up.
     pub(super) fn confirm_mode(&mut self) {
         self.knowledge = ModeKnowledge::Known;
     }

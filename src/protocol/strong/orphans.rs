@@ -143,7 +143,8 @@ impl Orphans {
         }
     }
 
-    /// A join may produce very many orphans, so their records may be split over several atomic journal writes.
+    /// Stores and journals one orphan. A join may produce very many, so their records may be split over several atomic
+    /// journal writes.
     fn store_and_journal(&mut self, state: &mut Replicated, orphan: Orphan, output: &mut Output) {
         if state.has_journal() {
             output.append.continue_unit();

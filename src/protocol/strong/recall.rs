@@ -1,10 +1,15 @@
-//! Lets a voter fetch the replies to its own entries when it will not apply them itself. The messages for this exist
-//! from wire level 26.
+//! Lets a voter fetch the outcomes of its own log entries from other voters, when it will never apply those entries
+//! itself. The messages for this exist from wire level 26.
 //!
-//! A slow voter stops applying the log (it no longer *follows*) once the others have truncated the slots that it lacks.
-//! Its own undecided entries may be in those slots, and its clients wait for their outcomes. Every voter computes the
-//! same outcomes, so each caches the outcomes of the others' latest entries, and the slow voter requests them. An
-//! outcome that is no longer cached, or whose message is lost, stays unknown.
+//! Suppose that voter A proposes an entry for its clients, and then falls behind. B and C decide the entry in slot 100,
+//! apply it, and later truncate their logs beyond that slot. A now no longer follows the log, and will skip slot 100 by
+//! a state transfer. But its clients still wait for their outcomes.
+//!
+//! Every voter computes the same outcomes. So each caches those of the other voters' latest entries, and A asks for
+//! them with a `Recall`. If an outcome is no longer cached, or the answer is lost, the client never learns it.
+//!
+//! An entry's *proposer* is the voter whose clients wait for it, here A. The proposer is identified by its
+//! *incarnation*, a random number that it draws whenever it starts to vote, and it numbers its entries.
 
 use std::collections::VecDeque;
 
@@ -19,7 +24,8 @@ use crate::protocol::wire::message::Message;
 use crate::protocol::wire::outcome::Outcome;
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// Begins a [`Recall`] in the bytes of [`StrongMessage::Core`]. The consensus library's messages begin with `QP`.
+/// The prefix that marks the bytes of a [`StrongMessage::Core`] as a [`Recall`]. The consensus library's messages begin
+/// with `QP`.
 const PREFIX: &[u8] = b"QA\x01";
 
 /// The most entries that are cached per proposer: more than it can have undecided.
@@ -28,15 +34,17 @@ const ENTRIES_MAX: usize = 72;
 /// The most bytes of outcomes per proposer: about 2,000 short replies.
 const BYTES_MAX: usize = 256 << 10;
 
-/// The most proposers: all other voters of the largest set.
+/// The most proposers whose outcomes are cached. The largest voter set has 9 voters, including this one.
 const PROPOSERS_MAX: usize = 8;
 
-/// A message about the entries of one proposer. `by` is that proposer's incarnation, and each entry has a number.
+/// A request for the outcomes of one proposer's entries, or its answer. `by` is the proposer's incarnation.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Recall {
-    /// Sent to all voters at each poll of a voter that does not follow.
+    /// Asks for the outcomes of the entries with these numbers. A voter that does not follow the log sends this to all
+    /// voters, each time that it is polled.
     Ask { by: u64, numbers: Vec<u64> },
-    /// The outcomes of the requested entries that the sender has applied. It sends each only once.
+    /// The outcomes of those requested entries that the sender has cached, by entry number. The sender then removes
+    /// them from its cache, so it sends each only once.
     Answer { by: u64, entries: Vec<(u64, Vec<Relayed>)> },
 }
 
@@ -106,7 +114,8 @@ impl Recall {
         msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
     }
 
-    /// Asks all voters for the outcomes of this voter's undecided entries, if it does not follow.
+    /// If this voter no longer follows the log, asks all voters for the outcomes of the entries that it still waits
+    /// for.
     pub(super) fn request(requests: &Requests, cx: &mut RequestContext<'_>) {
         let is_due = !cx.hard_state.following && !requests.has_no_proposals();
         let Some(by) = cx.log.incarnation().filter(|_| is_due) else { return };
@@ -117,7 +126,7 @@ impl Recall {
         }
     }
 
-    /// Answers a request from the cache, or delivers the outcomes in an answer to their requesters.
+    /// Answers an `Ask` from the cache, or passes the outcomes in an `Answer` to the clients that wait for them.
     pub(super) fn receive(
         self,
         requests: &mut Requests,
@@ -136,15 +145,18 @@ impl Recall {
                     let (requesters, lease) = requests.remove_proposed(number);
                     for (requester, outcome) in requesters.into_iter().zip(outcomes) {
                         let outcome = outcome.into_outcome(cx.state.config().shard);
-                        // After a switch to eventual mode, the client's next write runs locally, and needs a later
-                        // stamp. So raise the Lamport counter, unless the stamp is implausibly far ahead.
+                        // If the cluster switches to eventual mode, this client's next write runs locally, and must get
+                        // a higher stamp than this one. So raise the Lamport counter, unless the stamp is implausibly
+                        // far ahead.
                         if let Some((stamp, _)) = outcome.last_write()
                             && !cx.state.is_runaway(stamp.lamport)
                         {
                             cx.state.raise_lamport(stamp.lamport);
                         }
-                        // An outcome does not tell whether its write has set a TTL. So if the entry has a TTL start for
-                        // the clocks to confirm, each of its writes waits for that.
+                        // The reply to a write with a relative TTL must wait until the voters' clocks confirm the time
+                        // from which the TTL counts. `lease` is that time, if the entry has one (see
+                        // `requests::leases`). An outcome does not say whether its write has set a TTL, so all of the
+                        // entry's writes wait.
                         let lease = lease.filter(|_| outcome.may_have_written());
                         requests.answer_applied(cx.state.now(), requester, outcome, lease);
                     }

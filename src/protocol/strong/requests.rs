@@ -1,24 +1,33 @@
 //! Client requests that wait for the log, for a voter, or for the replica to serve again.
 //!
-//! Here a request is a *call*, an encoded task, together with its `Requester`. `Requests::enqueue` picks its way:
+//! Here a request is a *call* (an encoded task) together with its `Requester`, who gets the outcome.
+//! `Requests::enqueue` does one of three things with it:
 //! - **A voter proposes a write** (`proposing`). Unless the voter is the primary, the consensus library forwards the
-//!   entry there. The writes of one `Output` are batched into entries, and its reads share one query to a majority
-//!   (`reads`).
+//!   entry there. The writes that arrive while the shard fills one `Output` are batched into entries. The reads that
+//!   arrive meanwhile share one query to a majority (`reads`).
 //! - **A non-voter forwards a request** to any voter (`forwarding`, `in_flight`, `replies`). A receiver that cannot
-//!   take it *returns* it unexecuted, and then returns that sender's later requests too, so that none overtakes it.
-//! - **A request is held** while the replica does not serve, as during a switch or while links come up (`linking`). It
-//!   then runs in the mode that follows. So does a request that the log decides after its epoch has ended.
+//!   take the request *returns* it unexecuted. It then returns that sender's later requests too, so that none overtakes
+//!   the first.
+//! - **A request is *held***, that is, delayed, while the replica does not serve, as during a switch or while links
+//!   come up (`linking`). It then runs in the mode that follows. If the log decides a request only after the request's
+//!   epoch has ended, the log ignores it, and it too runs in the mode that follows.
 //!
-//! A *run* is the requests that one client has submitted together, which must keep their order. Small runs pass other
-//! clients' large ones (`queue`). An entry that the links cannot take at once travels to the voters before it is
-//! proposed (`staging`). If a batch times out, the requests that did not fit into it are refused without effect.
+//! # Order
+//! A *run* is the requests that one client has submitted together, which must keep their order. A small run may
+//! overtake another client's large one (`queue`). A large run may need several entries. If one of them times out, the
+//! requests that were waiting behind it are refused without effect, because they might otherwise overtake it.
 //!
-//! A write is *in doubt* once it is proposed or forwarded. If it is *given up*, its client gets `UNKNOWN`. From wire
-//! level 28, it then cannot take effect after a later request of its node (`terms`). From level 29, the reply to a
-//! write that sets a relative TTL waits for the voters' clocks (`leases`).
+//! An entry that is too large for the links to take at once is *staged*: sent to the voters before it is proposed, so
+//! that no slot waits for its bytes (`staging`).
 //!
-//! The queues are bounded in count, bytes and time. Only work that a request waits for extends its deadline: its own
-//! bytes, earlier slots (`log_wait`) or a long command.
+//! # Timeouts and limits
+//! A write is *in doubt* from when it is proposed or forwarded until its outcome arrives. If the node stops waiting for
+//! that outcome, it *gives up* the write, and the client gets `UNKNOWN`. From wire level 28, such a write cannot take
+//! effect after a later request of the same node (`terms`). From level 29, the reply to a write that sets a relative
+//! TTL waits until the voters' clocks confirm that the TTL did not start too early (`leases`).
+//!
+//! The queues are bounded in count, bytes and time. A request's deadline is extended only for work that the request
+//! must wait for: the transfer of its own bytes, earlier slots (`log_wait`) or a long command.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -73,7 +82,8 @@ mod tests;
 /// the failure of a minority. A client's write in doubt is answered sooner (`model::doubt`).
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The round trips added to timeouts on slow links: for forwarding, a takeover and a contested slot.
+/// How many round trips a slow link adds to a timeout. They allow for forwarding, for replacing a silent primary, and
+/// for a slot in which several voters propose.
 pub(crate) const ROUND_TRIPS_MAX: u32 = 10;
 
 /// How long a request is held while a switch is running or a quorum is reachable; see `fail_overdue_held`.
@@ -91,7 +101,8 @@ const GAPS_MAX: usize = 1_024;
 /// The recipient of a request's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Requester {
-    /// A client of this node or of a router, and when the request reached that node.
+    /// A client, and when its request reached the client's node. In a partitioned cluster that may be another node,
+    /// which has routed the request here.
     Client(Token, Time),
     /// This member's own batch of late writes, which missed a switch. See [`Requests::take_late_outcome`].
     Late,
@@ -99,7 +110,8 @@ pub(crate) enum Requester {
     Peer(NodeId, u64, Time),
     /// An internal request, such as a clock tick or an eviction.
     Internal,
-    /// A client that was told `UNKNOWN`, while others still wait for the same entry. Its call is never proposed again.
+    /// A client that was told `UNKNOWN`, while other clients still wait for the same log entry. Its call is never
+    /// proposed again.
     GivenUp,
 }
 
@@ -111,13 +123,16 @@ impl Requester {
         }
     }
 
-    /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`. This is sooner than the
-    /// ordinary timeout, so that the reply comes before the client repeats the write by itself.
+    /// Returns when to reply `UNKNOWN` to a client whose write was proposed or forwarded at `sent`, and has no outcome
+    /// yet. Common clients time out after 5 s and silently repeat the write, which could apply it twice. So this
+    /// deadline is earlier than the ordinary timeout, and counts from the write's arrival.
     ///
-    /// Returns `None` if the ordinary timeout applies instead: for any other requester, and for a write that was held
-    /// too long (`doubt::deadline`). It also applies if the write was held for a transfer that last made progress, at
-    /// `held_progress_at`, over half of the timeout after the write arrived. Too little time would remain for the
-    /// write's own attempt.
+    /// Returns `None` if the ordinary timeout applies instead:
+    /// - The requester is not a client.
+    /// - The write was held for so long that a client that still waits must have a longer timeout (`doubt::deadline`).
+    /// - The write was held for a transfer, and that was still making progress more than half of the timeout after the
+    ///   write arrived. Too little time would remain for the write itself. `held_progress_at` is when the transfer last
+    ///   made progress.
     fn doubt_deadline(self, sent: Time, held_progress_at: Option<Time>) -> Option<Time> {
         let Self::Client(_, arrived_at) = self else { return None };
         let halfway = arrived_at + REQUEST_TIMEOUT / 2;
@@ -136,7 +151,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) output: &'a mut Output,
 }
 
-/// A batch of waiting requests, each with the recipient of its outcome.
+/// A list of waiting requests, each with the recipient of its outcome.
 pub(crate) type Waiting = Vec<(Requester, Call)>;
 
 /// The pending requests at one member.
@@ -150,7 +165,7 @@ pub(crate) struct Requests {
     reads: Waiting,
     /// The number of the run that is being submitted.
     run: u64,
-    /// Whether the reads of that run go through the log.
+    /// Whether the reads of that run go through the log instead of a query to a majority.
     is_run_logged: bool,
     /// Requests that wait to be forwarded to a voter.
     to_forward: Queue,
@@ -162,7 +177,7 @@ pub(crate) struct Requests {
     proposed: BTreeMap<u64, Proposed>,
     /// The entries among `proposed` that are still being transferred to the voters, and that the library has not seen.
     staged: BTreeMap<u64, (Staging, EntryDraft)>,
-    /// The voters that staged entries no longer wait for.
+    /// The voters that staged entries no longer wait for, because they were too slow to receive earlier ones.
     stragglers: Stragglers,
     /// The read query that is in flight to a majority.
     read_query: Option<ReadQuery>,
@@ -171,7 +186,7 @@ pub(crate) struct Requests {
     has_ttls: bool,
     /// Since when the queued writes have waited for readings of the voters' clocks.
     awaits_clocks_since: Option<Time>,
-    /// The replies that wait for the voters' clocks to confirm a TTL.
+    /// The replies that wait for the voters' clocks to confirm the start of a TTL (`leases`).
     unconfirmed: leases::UnconfirmedReplies,
     /// Forwarded requests that await a reply.
     forwarded: in_flight::InFlight,
@@ -179,14 +194,15 @@ pub(crate) struct Requests {
     pub(super) replies: replies::Replies,
     /// Requests that voters have returned unexecuted, by request number, and when each was sent.
     returned: BTreeMap<u64, (Time, (Requester, Call))>,
-    /// The voters that return all of this member's requests, until it acknowledges that with `anew` in a `Forward`.
+    /// The voters that have returned one of this member's requests. Each keeps returning all later ones, until this
+    /// member acknowledges the returns by setting the flag `anew` in a `Forward` message.
     returned_by: BTreeSet<NodeId>,
     /// Since when voters have returned every request.
     returned_since: Option<Time>,
     avoided: avoided::AvoidedVoters,
     /// The outcomes to send to the members that forwarded the requests, each with its request number.
     peer_outcomes: BTreeMap<NodeId, Vec<(u64, Relayed)>>,
-    /// When members were last told which of their requests wait here.
+    /// When this voter last told the forwarding members which of their requests are still waiting here.
     pending_reported_at: Time,
     /// The outcomes for this node's own clients.
     answered: Answered,
@@ -195,7 +211,8 @@ pub(crate) struct Requests {
     disk: Disk,
     /// The number of this voter's next entry.
     next_entry: u64,
-    /// The slot after the last one that was applied whole.
+    /// The slot after the last one that this voter has applied completely. If the next slot to be applied is another,
+    /// this voter has skipped slots, which may have decided some of its `proposed` entries.
     next_slot: Option<u64>,
 
     /// Upper bounds on the number and the bytes of all waiting requests; see `count_waiting`.
@@ -211,7 +228,8 @@ pub(crate) struct Requests {
 #[derive(Debug, Default)]
 struct ReceivedNumbers {
     numbers: Intervals,
-    /// Whether the member's requests are returned until it acknowledges the first return.
+    /// Whether this node has returned one of the member's requests. It then returns all later ones, until the member
+    /// acknowledges that.
     is_returning: bool,
 }
 
@@ -281,7 +299,8 @@ impl Requests {
         self.received.get(&peer).is_some_and(|(_, received)| received.is_returning)
     }
 
-    /// Moves the reads of the query in flight back to the queue, because replies to a former voter id no longer count.
+    /// Moves the reads of the query in flight back to the queue. Called when this member gives up its voter id, because
+    /// replies to that id no longer count.
     pub(crate) fn requeue_reads(&mut self) {
         self.reads.extend(self.read_query.take().into_iter().flat_map(|it| it.reads));
     }
@@ -335,8 +354,8 @@ impl Requests {
         call: Call,
     ) -> Option<Call> {
         match service {
-            // Only the log of the ticket's epoch knows whether another copy of the call was applied. So the call must
-            // not run in this epoch, and goes back to its sender.
+            // The call has a ticket from another epoch, so another copy of it may have been applied then. Only that
+            // epoch's log could tell. Running the call now might apply it twice, so it goes back to its sender.
             ServiceState::Local | ServiceState::Propose
                 if call.ticket.is_some_and(|it| it.epoch != cx.state.epoch()) =>
             {
@@ -347,23 +366,25 @@ impl Requests {
                 self.answer(requester, Outcome::failed(Failure::Waited(Refusal::NoQuorum, wait)));
             }
             ServiceState::Halted => self.answer(requester, Outcome::failed(Refusal::NoQuorum)),
-            // Only this member's own clients wait for its late writes. The batches of those writes must reach a voter,
-            // and a peer's requests go back to that peer.
+            // This member has yet to send its late writes through the log. Only its own clients are held for that. The
+            // batches of late writes themselves are forwarded to a voter, and a peer's requests are returned to that
+            // peer.
             ServiceState::Wait(Wait::LateWrites)
                 if cx.hard_state.is_strong_mode()
                     && matches!(requester, Requester::Peer(..) | Requester::Late) =>
             {
                 self.forward_or_return(requester, call)
             }
-            // Propose late writes even with too few voters. Their sender may be the missing voter, and can vote only
-            // after they have merged.
+            // Requests wait until there are more voters, but a batch of late writes must be proposed anyway. Its sender
+            // may be the member that is needed as a voter, and it can vote only after its late writes have merged.
             ServiceState::Wait(Wait::MoreVoters)
                 if cx.log.follows(cx.hard_state)
                     && LateBatch::decode(&call.operation).is_some() =>
             {
                 self.writes.push((requester, call))
             }
-            // This member's own batch of late writes need not wait, because `LateWrites` sends it again.
+            // Refuse this member's own batch of late writes instead of holding it. `late::LateWrites` sends it again
+            // after a pause.
             ServiceState::Wait(_) if matches!(requester, Requester::Late) => {
                 self.answer(requester, Outcome::failed(Refusal::Switching))
             }
@@ -458,8 +479,9 @@ impl Requests {
     }
 
     /// Fails the requests that have timed out, wherever they wait. It also repeats forwarded requests at other voters,
-    /// and tells peers which of theirs still wait here. `awaits_strong_start` says that strong mode is requested and
-    /// its switch has not begun.
+    /// and tells peers which of theirs still wait here.
+    ///
+    /// `awaits_strong_start` says that strong mode was requested, but the switch to it has not begun.
     pub(crate) fn fail_overdue(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -474,7 +496,9 @@ impl Requests {
             .awaits_clocks_since
             .take_if(|it| cx.now.since(*it) > REQUEST_TIMEOUT + slack)
             .is_some();
-        // Queued requests have had no effect. They fail at once without a quorum, unless links are just coming up.
+        // Queued requests have had no effect yet, so they can be refused. Do that at once without a quorum, unless
+        // links are just coming up. Do it too if the queued writes have waited too long for readings of the voters'
+        // clocks.
         if !has_quorum && !cx.is_linking() || lacks_clocks {
             self.awaits_clocks_since = None;
             let queued = self.writes.take_all().into_iter().chain(self.reads.drain(..));
@@ -516,10 +540,12 @@ impl Requests {
             (HELD_TIMEOUT, Refusal::Switching)
         };
         let transfers = cx.state.transfers();
+        // A transfer that the held requests depend on extends their deadline for as long as it makes progress.
         self.held_progress_at = self.held_progress_at.max(match service {
-            // No node takes writes meanwhile, so every transfer of the shard is work that the requests wait for.
+            // No node takes writes in these states, so every transfer of the shard is work that the requests wait for.
             ServiceState::Wait(Wait::Switch | Wait::MoreVoters) => transfers.progressed_at(),
-            // Otherwise only what this node is fetching counts, and its own late writes.
+            // In other states, they depend only on the data that this node is fetching and on the late writes that it
+            // is sending.
             ServiceState::Wait(_) => transfers.fetched_at().max(self.forwarded.late_pending_at(cx)),
             _ => None,
         });
@@ -535,8 +561,11 @@ impl Requests {
         }
     }
 
-    /// Makes the writes that are queued from now on come before all others, until [`Self::end_requeue`]. Returns the
-    /// run that was being submitted, which the caller passes to that method.
+    /// Prepares to queue again the calls that a decided entry left unapplied. They must come before all newer writes,
+    /// and [`Self::end_requeue`] moves them there.
+    ///
+    /// Sets aside the writes of the run that is being submitted, and returns them. The caller passes them to
+    /// `end_requeue`.
     pub(crate) fn begin_requeue(&mut self) -> Waiting {
         self.writes.swap_run(Vec::new())
     }

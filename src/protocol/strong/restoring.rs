@@ -1,11 +1,12 @@
 //! Restoring a backup in strong mode: batches of keys go through the log like client writes.
 //!
-//! All voters must decide alike what to write, so the rule uses only replicated state:
-//! - A cell that this cluster's history contains is skipped, since it is either present or was replaced or deleted.
+//! All voters apply each batch, and must write the same cells. So the rules use only state that all of them have:
+//! - A cell is skipped if this cluster has had it before, which its dot shows. Either it is still present, or it was
+//!   overwritten or deleted since.
 //! - A key that exists is left alone.
 //! - Everything else is written.
 //!
-//! A key is restored atomically up to [`PART_BYTES`], and otherwise in consecutive batches, its *parts*.
+//! A key of up to [`PART_BYTES`] is restored atomically. A larger key is split over consecutive batches, its *parts*.
 
 use std::collections::VecDeque;
 
@@ -20,10 +21,12 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::store::Store;
 use crate::protocol::wire::ledger::{Call, Ledger};
 
-/// Starts an encoded batch: MessagePack's nil, which starts no operation.
+/// The first byte of an encoded batch. It is MessagePack's nil, with which no encoded operation begins, so a voter can
+/// tell the two apart.
 const TAG: u8 = 0xc0;
 
-/// A batch takes no further key beyond this many bytes, to keep client writes moving.
+/// A batch of several keys stays within this many bytes, so that clients' writes do not wait long behind it. A larger
+/// key is restored by itself.
 const BATCH_BYTES: usize = 128 << 10;
 
 /// A key is split beyond this many bytes, so that no log entry stalls the voters.
@@ -32,17 +35,18 @@ const PART_BYTES: usize = 1 << 20;
 /// An upper bound of what a dot and framing add to an encoded cell.
 const CELL_BYTES_EXTRA: usize = 32;
 
-/// Live cells of a backup with their original dots, ordered by key and field.
+/// The cells that one call restores: live cells of a backup with their original dots, ordered by key and field.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RestoreBatch {
     cells: Vec<(Dot, CellWrite)>,
-    /// Whether this is a later part of the key that the previous batch created.
+    /// Whether this is a later part of a key that an earlier part has created. The caller of `take` sets it.
     pub(crate) continues: bool,
 }
 
 impl RestoreBatch {
-    /// Builds the next batch from the front of a backup's `cells`, or the parts of one large key. Also returns how many
-    /// of `cells` it has covered, which the caller removes. Tombstones are not restored, but counted in `counts`.
+    /// Builds the next batch from the front of a backup's `cells`. That is one batch of whole keys, or several that are
+    /// the parts of one large key. Also returns how many of `cells` it has used, which the caller must remove.
+    /// Tombstones are not restored, but counted in `counts`.
     pub(crate) fn take(
         cells: &VecDeque<BackedUp>,
         value_bytes_max: usize,
@@ -61,7 +65,7 @@ impl RestoreBatch {
             taken += of_key.clone().count();
             for BackedUp(backed_up) in of_key.filter(|_| !key.is_internal()) {
                 // The log writes the cell anew, so drop what refers to its old history: the dots that its writer had
-                // seen, and the stamp at which a counter began.
+                // seen and, for a counter's cell, the stamp of its first increment.
                 let mut cell = CellWrite { seen: Seen::default(), ..backed_up.cell.clone() };
                 role::restart_count(&mut cell);
                 match cell.content.value() {
@@ -79,8 +83,9 @@ impl RestoreBatch {
         live.dedup_by(|(_, a), (_, b)| (&a.key, &a.field) == (&b.key, &b.field));
         let (mut parts, mut part, mut bytes) = (Vec::new(), Self::default(), 0);
         for cell in live {
-            // A part ends only beyond `BATCH_BYTES`. So the first part has more than just the key's TTL, and creates
-            // the key, which the later parts require.
+            // Only the first part may create the key, and the later parts are skipped if the key is absent. A part with
+            // nothing but the key's TTL would not create it. That could happen if a huge cell follows the TTL, so a
+            // part never ends before it has more than `BATCH_BYTES`.
             if bytes > BATCH_BYTES && bytes + size(&cell) > PART_BYTES {
                 parts.push(std::mem::take(&mut part));
                 bytes = 0;
@@ -109,7 +114,10 @@ impl RestoreBatch {
         self.cells.chunk_by(|(_, a), (_, b)| a.key == b.key)
     }
 
-    /// Returns the cells to write for one of the batch's keys, if any, and updates `counts`.
+    /// Returns the cells to write for one of the batch's keys, if any. `cells` is an item of `keys`.
+    ///
+    /// In `counts`, cells that this cluster has had before are added to `known`. Cells that are skipped because of the
+    /// key's present state are added to `older`.
     pub(crate) fn restore(
         &self,
         cells: &[(Dot, CellWrite)],
@@ -118,20 +126,22 @@ impl RestoreBatch {
         counts: &mut Restored,
     ) -> Option<Vec<CellWrite>> {
         let strong_epoch = ledger.opened.as_ref()?;
+        // This cluster has had a cell if the present strong epoch's log wrote it, or if the epoch began with it.
         let is_in_history =
             |dot: Dot| dot.origin == strong_epoch.origin || strong_epoch.base.0.contains(dot);
         let new_cells = cells.iter().filter(|(dot, _)| !is_in_history(*dot));
         let new_cells: Vec<_> = new_cells.map(|(_, cell)| cell.clone()).collect();
         counts.known += (cells.len() - new_cells.len()) as u64;
         let first = new_cells.first()?;
-        // A key's first part needs the key to be absent, and a later part needs it to be there.
+        // A whole key, or its first part, is written only if the key is absent. A later part is written only if the key
+        // is there.
         if store.reader().contains(&first.key, ledger.wall) != self.continues {
             counts.older += new_cells.len() as u64;
             return None;
         }
         counts.restored += new_cells.len() as u64;
-        // Begin a collection with a tombstone for the whole key. It supersedes the remains of an expired key, which
-        // only some voters may still store.
+        // Begin a collection with a tombstone for the whole key. The key may have expired, and some voters may still
+        // store its old cells while others have purged them. The tombstone supersedes those cells.
         let reset = (!self.continues && !first.field.is_whole_key())
             .then(|| CellWrite::whole_key(first.key.clone(), Content::Tombstone));
         Some(reset.into_iter().chain(new_cells).collect())

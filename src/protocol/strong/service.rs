@@ -58,14 +58,19 @@ pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
     ServiceState::Wait(wait)
 }
 
-/// A voter proposes while it *follows* the log, which means that it applies each decided slot, and is neither joining
-/// nor leaving. Otherwise a member forwards, unless it is about to vote again or has nobody to forward to. The voters
-/// of a data shard wait while there are too few of them.
+/// Returns the state of a member in strong mode.
+///
+/// - A voter of a data shard waits while the shard has too few voters to give a write enough copies.
+/// - A voter proposes if it follows the log, and is neither joining nor leaving the voter set.
+/// - A voter that cannot propose waits if it is the only one, and so has nobody to forward to. It also waits if it has
+///   just restarted, because it is about to vote again.
+/// - Any other member forwards its requests to a voter.
 fn in_strong_mode(View { hard_state, log, .. }: View<'_>) -> ServiceState {
     let is_voter = hard_state.is_voter_in(&hard_state.ledger);
     let is_only_voter = is_voter && hard_state.ledger.voter_set.len() == 1;
-    // A restarted voter runs no consensus replica until it has the handshakes of a majority. `is_confirmed` means that
-    // it has been in the voter set.
+    // After a restart, a voter does not start the consensus library (`log.group()`) until it has the handshakes of a
+    // majority, which show whether it has lost records. `is_confirmed` means that it has been in the voter set, and is
+    // not merely a candidate.
     let has_restarted = log.group().is_none() && hard_state.is_confirmed && hard_state.following;
     if is_voter && log.lacks_voters(hard_state) {
         ServiceState::Wait(Wait::MoreVoters)
@@ -82,18 +87,20 @@ fn in_strong_mode(View { hard_state, log, .. }: View<'_>) -> ServiceState {
 /// waits for strong mode to start.
 fn in_eventual_mode(view: View<'_>, switch: &Switch) -> ServiceState {
     let View { state, hard_state, log, .. } = view;
-    // Wait for all of the log's writes. They include the deletes that finish a flush. If such a delete arrived after a
-    // new write to its key, it could undo that write.
+    // After a switch from strong mode, wait until this member has all of the log's writes. They include the deletes
+    // that finish an asynchronous flush. If such a delete arrived after a new write to its key, it could undo that
+    // write.
     if !hard_state.ledger.is_ready(state.vector()) || state.store().is_flushing() {
         ServiceState::Wait(Wait::StrongWrites)
     } else if state.integrity().is_damaged()
         && hard_state.initial_config.is_some()
         && !log.follows(hard_state)
     {
-        // The lost part of the journal may have recorded a switch, so the mode is uncertain until the repair.
+        // This member has consented to a voter group (`initial_config`), so its cluster may have switched to strong
+        // mode. The lost part of the journal may have recorded that, so the mode is uncertain until the repair.
         ServiceState::Wait(Wait::Repair)
     } else if log.is_in_past_epoch(view.gossip.peers(), hard_state) {
-        // This voter is replaying a past eventual epoch, and the cluster may be in strong mode again.
+        // This voter is still applying old slots of the log, and a peer is in a later epoch, which may be strong.
         ServiceState::Wait(Wait::Switch)
     } else if switch.awaits_strong(view) {
         ServiceState::Wait(Wait::StrongStart)

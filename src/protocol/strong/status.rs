@@ -60,7 +60,7 @@ impl Strong {
         if self.switch().awaits_strong(view) { Mode::Strong } else { self.hard_state.ledger.mode() }
     }
 
-    /// Whether the links suffice to serve requests.
+    /// Whether this member reaches enough voters to serve requests.
     pub(crate) fn reaches_voters(&self, view: View<'_>) -> bool {
         reaches_voters(view, self.service(view), &self.requests)
     }
@@ -70,6 +70,7 @@ impl Strong {
         !self.requests.is_idle()
     }
 
+    /// Whether a check that the log has scheduled is due.
     pub(crate) fn is_poll_due(&self, now: Time) -> bool {
         self.log.halted().is_none() && self.log.next_poll().is_some_and(|at| at <= now)
     }
@@ -106,7 +107,9 @@ impl Strong {
     }
 }
 
-/// Whether the links suffice to serve requests. A member that forwards needs only one voter.
+/// Whether this member reaches enough voters to serve requests. It needs none while it serves locally, one if it
+/// forwards requests, and otherwise a quorum, if there is a log. Always false if the cluster was recovered without this
+/// member, or while it takes part in a recovery.
 pub(super) fn reaches_voters(view: View<'_>, service: ServiceState, requests: &Requests) -> bool {
     match service {
         _ if view.hard_state.is_superseded() || view.is_recovering() => false,

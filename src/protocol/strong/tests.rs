@@ -95,6 +95,7 @@ fn a_non_voter_serves_clients() {
     }
     cluster.converge();
     let written = cluster.status()[0].written;
+    // Every member has received (`held`) all cells that the log has written.
     assert!(written > 0 && cluster.status().iter().all(|it| it.held == written));
     // A voter that is removed from the voter set (`Unseated`) must not report lost records (`Forgot`).
     let order = SwitchOrder { voters: Some(1), ..SwitchOrder::to(Mode::Strong) };
@@ -144,8 +145,9 @@ fn a_minority_may_fail() {
     assert_eq!(cluster.read(2, "a").as_deref(), Some("8"));
 }
 
-/// A member that was left out of a switch brings its writes back, and counts those that conflict. Despite their value
-/// "orphan", they merge as late writes. Only `b`, which strong mode has written too, is a conflict.
+/// A member that was left out of a switch brings its writes back, and counts those that conflict. They merge as late
+/// writes, and none becomes an orphan: "orphan" is only the value that they store. Only `b`, which strong mode has
+/// written too, is a conflict.
 #[test]
 fn a_left_out_members_writes_merge_late() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);

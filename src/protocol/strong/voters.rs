@@ -1,7 +1,8 @@
 //! The voter set and its changes.
 //!
-//! The voters themselves are in the ledger, which is durable. [`Voters`] tracks the changes in progress. A *group* is
-//! one log with its voters, identified by the id of its initial configuration.
+//! The voters themselves are in the ledger, which is durable. [`Voters`] tracks the changes in progress. In these
+//! modules a *group* is one log with its voters, identified by the id of its initial configuration. One member is more
+//! *senior* than another if it has been a member for longer.
 //!
 //! - `seniority`: the rule that chooses voters.
 //! - `bootstrap`: bootstrap of the first voter set.
@@ -50,20 +51,21 @@ pub(crate) struct Voters {
     reported_blockers: Vec<NodeId>,
     /// When this member last checked the voter set, and asked to be added if there was a vacancy.
     checked_at: Option<Time>,
-    /// Since when this member has been leaving a vacancy for a more senior member to fill.
+    /// Since when this member has delayed asking for a vacancy, so that a more senior member can take it first.
     yields_since: Option<Time>,
-    /// Since when the voters have lacked a quorum although all members are reachable, because too many voters are
-    /// retired.
+    /// Since when the voters have lacked a quorum although all active members are reachable, because too many voters
+    /// have left or been retired. After a while this member begins a new group (`replacement`).
     quorum_lost_since: Option<Time>,
     /// The voters that cannot be reached, and since when.
     unreachable_since: BTreeMap<NodeId, Time>,
-    /// When the last change of the voter set was applied, if it only removed voters.
+    /// When the last change of the voter set was applied, if it only removed voters. Those stay in the consensus
+    /// library's configuration for a short time, so that their pending proposals are decided first.
     removed_at: Option<Time>,
     /// The slot of the last change of the voter set, or 0 if there was none since this node started. A new voter must
-    /// apply it before the consensus library counts on that voter.
+    /// have applied that slot before it is added to the consensus library's configuration.
     last_change_slot: u64,
-    /// The last non-empty `settled_voters` in a peer's handshake. A non-voter learns from it when a change of the voter
-    /// set has taken effect.
+    /// The last voter set that a peer's handshake reported as *settled*: a majority of it has applied all slots of the
+    /// earlier voter sets. A non-voter learns from this when a change of the voter set has taken effect.
     peer_settled_voters: BTreeSet<Voter>,
 }
 
@@ -127,6 +129,7 @@ mod tests {
     fn a_member_consents_to_one_bootstrap_at_a_time() {
         let (mut parts, mut voters) = (Parts::new(), Voters::default());
         // Cancels the proposal `withdrawn`, offers the proposal `id`, and returns the id that the member consents to.
+        // `Founded` is the message of consent.
         let mut offer = |voters: &mut Voters, withdrawn: u8, id| {
             let mut cx = parts.context();
             voters.receive_bootstrap_cancel(&mut cx, [withdrawn; 16]);

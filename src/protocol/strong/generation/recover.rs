@@ -1,14 +1,18 @@
 //! Recovery after the majority is lost, on the operator's request (compare etcd's
 //! `--force-new-cluster`).
 //!
-//! 1. The node that is asked, the *coordinator*, starts a new generation and names the peers that it
-//!    reaches as *survivors*. Each of them drops the old log and holds client requests.
-//! 2. The coordinator fetches the survivors' writes, so it does not matter which one was asked.
+//! 1. The node that is asked, the *coordinator*, starts a new generation. It and the peers that it reaches are the
+//!    *survivors*. Each of them drops the old log, and delays its clients' requests.
+//! 2. The coordinator fetches the other survivors' writes, so it does not matter which survivor was asked.
 //! 3. It retires the members that are not linked to it in the new generation, and starts a new log as the only voter.
 //!    Voters are then added as in any cluster.
 //!
-//! Steps 1 and 3 are journalled, so the recovery continues after a restart. If the coordinator is lost, the operator
-//! asks another survivor. Log entries that no survivor had applied are lost.
+//! Steps 1 and 3 are journalled, so the recovery continues after a restart. Between them, the hard state has a
+//! `Merging` with the coordinator and the survivors. If the coordinator is lost, the operator asks another survivor.
+//! Log entries that no survivor had applied are lost.
+//!
+//! A member that was left behind is *superseded* once it learns of the new generation. A peer of another generation is
+//! *foreign*.
 
 use std::time::Duration;
 
@@ -58,16 +62,19 @@ pub(crate) enum RecoveryRefused {
     Superseded,
 }
 
-/// Returns an eventual epoch that is later than `epoch`, and than any epoch that a switch begun in `epoch` could have
-/// reached.
+/// Returns the epoch in which a new generation begins. It is an eventual epoch that is later than `epoch`, and than any
+/// epoch that a switch begun in `epoch` could have reached.
 pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
     // An aborted switch advances the epoch by 2. Clearing the lowest bit makes the result even, and so eventual.
     Epoch(epoch.0.saturating_add(4) & !1)
 }
 
 impl Generations {
-    /// Plans a recovery that ends in the mode `to`. The default is the mode of an interrupted recovery, or else
-    /// `current`. Requires a lost majority, unless `is_forced` or an interrupted recovery is being taken over.
+    /// Plans a recovery that ends in the mode `to`. Without `to`, it ends in the mode of an interrupted recovery, or
+    /// else in `current`.
+    ///
+    /// It is refused while the cluster still has a majority, unless `is_forced` is set, or this node takes over a
+    /// recovery whose coordinator is gone.
     pub(crate) fn plan_recovery(
         &self,
         view: View<'_>,
@@ -128,13 +135,13 @@ impl Generations {
         view.has_quorum() && ledger.voter_set.iter().filter(can_vote).count() >= ledger.majority()
     }
 
-    /// Whether this node or a peer has lost the consensus state of a present voter.
+    /// Whether this node or a peer is still listed as a voter, but has lost that voter's consensus records.
     pub(crate) fn knows_lost_votes(&self, view: View<'_>) -> bool {
         let mut lost = self.peers.values().filter_map(|it| it.lost_vote).chain(view.lost_vote());
         lost.any(|voter| view.hard_state.ledger.voter_set.contains_key(&voter))
     }
 
-    /// Creates the generation that carries out a plan, with this node as the coordinator.
+    /// Creates the new generation for `plan`, and the `Merging` that names this node as the coordinator.
     pub(crate) fn fork(&self, cx: &mut Context<'_>, plan: &RecoveryPlan) -> Lineage {
         let survivor_states = plan.survivors.iter().filter_map(|node| self.peers.get(node));
         let latest_epoch =
@@ -152,7 +159,8 @@ impl Generations {
         Lineage::new(generation, Some(merging))
     }
 
-    /// Step 1: drops the old log's ledger and enters the epoch of the new generation.
+    /// Step 1: drops the old log's ledger and enters the epoch of the new generation. `wanted` is the target number of
+    /// voters.
     pub(crate) fn reset_ledger(&mut self, cx: &mut Context<'_>, wanted: u32) {
         self.merging_since = None;
         cx.log.poll_now(cx.now);
@@ -161,8 +169,10 @@ impl Generations {
     }
 
     /// Step 2, at the coordinator: fetches the survivors' writes. Returns the mode to continue in, once this node has
-    /// all of them. A survivor that is resyncing is skipped. So is one without a link or a handshake, after
-    /// `SURVIVOR_TIMEOUT`.
+    /// all of them.
+    ///
+    /// It does not wait for a survivor that is resyncing. For one that has no link, or has not sent its version vector
+    /// in a handshake, it waits at most `SURVIVOR_TIMEOUT`.
     pub(crate) fn merge_survivors(&mut self, cx: &mut Context<'_>) -> Option<Mode> {
         let merging = cx.hard_state.lineage.merging.clone();
         let merging = merging.filter(|it| it.coordinator == cx.state.config().node)?;

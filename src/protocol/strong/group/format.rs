@@ -46,7 +46,8 @@ const DECIDED: &[u8] = b"QR\x01\x04";
 /// The prefix of a record of proposals for an undecided slot.
 const RECORDED: &[u8] = b"QR\x01\x06";
 
-/// The prefix of the abridged decision that 0.1.0 wrote. It means that the recorded proposal was decided.
+/// The prefix of the abridged decision record that release 0.1.0 wrote. It does not repeat the decided proposal, but
+/// refers to the one in the slot's earlier `RECORDED` record.
 const AS_RECORDED: &[u8] = b"QR\x01\xff";
 
 /// The offset of the first proposal in a [`RECORDED`] record: after the slot, the step and a tag.

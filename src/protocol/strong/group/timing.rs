@@ -1,11 +1,15 @@
 //! The log's timers and pipeline depth, scaled to the links between voters.
 //!
-//! None of these affects safety (quepaxa's tuning guide). The library fixes its timers when a voter starts, and cannot
-//! follow a round trip that changes. But it fires a timer only when it is woken. So it always gets the timers of a LAN,
-//! and on slower links it is woken late, by a [lag](Timing::lag) that follows the round trip up and down.
+//! None of these affects safety (see quepaxa's tuning guide).
+//!
+//! Slower links need longer timers. But the library's timers are set once, when a voter starts, while round trips
+//! change. The library fires a timer only when its caller wakes it, so the caller makes up the difference. It always
+//! configures the timers of a LAN, and on slower links it wakes the library late. That delay is the [lag](Timing::lag),
+//! which rises and falls with the round trip.
 //!
 //! The library's *window* is the number of slots that may be undecided at once. A *pipelined* log has a window of
-//! several slots. A *takeover* replaces a dead primary, by filling a number of slots without it.
+//! several slots. The library replaces a dead primary only after a number of slots were decided without it, so a backup
+//! fills those slots with empty entries. That is a *takeover*.
 
 use std::time::Duration;
 
@@ -14,35 +18,37 @@ use crate::protocol::model::time::Time;
 /// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
 const RETRANSMIT: Duration = Duration::from_millis(250);
 
-/// The minimum *hedge* delay on a LAN: the time that a backup waits for the primary before it proposes by itself. A
-/// disk stall must not start a takeover.
+/// The minimum *hedge* delay on a LAN: the time that a backup waits for the primary before it proposes by itself. It
+/// must be long enough that a brief stall of the primary's disk does not start a takeover.
 const HEDGE_MIN: Duration = Duration::from_millis(25);
 
 /// The maximum hedge delay on a LAN.
 pub(super) const HEDGE_MAX: Duration = Duration::from_millis(200);
 
-/// The extra timer delay of a voter that is still joining, on a LAN. It lets a configured voter retry a stalled slot
-/// first. Each backup waits one hedge delay longer than the previous one, and at most 4 of 9 voters are down, so 5
-/// hedge delays suffice.
+/// The extra timer delay, on a LAN, of a new voter that is not in the voter set yet. It lets the present voters retry a
+/// stalled slot first.
+///
+/// Those voters retry in turn, each one hedge delay after the previous one. At most 4 of 9 voters may be down, so a
+/// live one has had its turn after 5 hedge delays.
 pub(super) const JOINING_VOTER_DELAY: Duration = HEDGE_MAX.saturating_mul(5);
 
-/// By how many round trips the timers lag. A write at a backup takes up to three if it has to wait for a slot, and a
-/// timer must not fire during such a normal write.
+/// By how many round trips the timers lag. A write at a backup takes up to three round trips if it has to wait for a
+/// slot, and a timer must not fire during such a normal write.
 const LAG_ROUND_TRIPS: u32 = 4;
 
 /// From this round trip on, slots are pipelined. On a wired LAN, pipelining is no faster and takes a third more CPU.
 const PIPELINE_FROM: Duration = Duration::from_millis(2);
 
-/// Below this round trip, a pipelined log starts its slots in groups (`waves`). Above it, waiting for the previous
-/// group would cost too much.
+/// Below this round trip, the primary of a pipelined log starts slots in *waves*: new entries wait until the previous
+/// wave's slots are decided, and then start together (see `waves`). On slower links that wait would cost too much.
 const WAVES_BELOW: Duration = Duration::from_millis(50);
 
-/// A voter of a pipelined log may have one undecided entry for each such interval in the round trip. More would only
-/// make the batches smaller.
+/// A voter of a pipelined log may have one undecided entry for each such interval in the round trip: 10 entries at 30
+/// ms. Allowing more would only spread the same writes over more, smaller entries.
 const SLOT_INTERVAL: Duration = Duration::from_millis(3);
 
-/// The smallest window of a pipelined log. A takeover must fill 72 slots (`log::takeover`), which then takes three
-/// windows.
+/// The smallest window of a pipelined log. A takeover must fill 72 slots (`log::takeover`), one window at a time, so it
+/// needs at most three windows.
 const PIPELINE_SLOTS_MIN: u32 = 32;
 
 /// The deepest pipeline that the library allows.
@@ -51,15 +57,18 @@ const PIPELINE_SLOTS_MAX: u32 = 64;
 /// How long a primary may leave a request unanswered before it is replaced, on a LAN.
 pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// How long the timers pause after each slot while the primary advances a pipelined log to a new voter set. Without the
-/// pause, every voter would propose for a whole window of those slots, which floods a slow link.
+/// How long the timers pause after each decided slot, while a pipelined log changes its voter set. The new set takes
+/// effect only at a later slot, and the primary fills the slots up to there. Without the pause, every voter would
+/// propose for a whole window of those slots too, which floods a slow link.
 pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(300);
 
-/// The minimum timer delay for each further open slot: the time that its messages take on a slow, shared medium.
-/// Retrying all slots of a full pipeline at once would keep them from ever finishing.
+/// With n undecided slots, a timer fires at least n - 1 times this long after it is due. It is the time that one slot's
+/// messages take on a slow, shared medium. If the voters retried all slots of a full pipeline before those messages had
+/// passed, the slots would never finish.
 pub(super) const SLOT_TIME: Duration = Duration::from_millis(20);
 
-/// The time allowed to check and store a byte of a proposal, if large-value transfers have delivered it beforehand.
+/// The time that a voter is allowed per byte of a proposal, to check and store it. It applies if large-value transfers
+/// (`protocol::transfer`) have delivered the bytes beforehand.
 const STORE_TIME_PER_BYTE: Duration = Duration::from_nanos(100);
 
 /// The time allowed for a byte without such transfers, which includes sending it.
@@ -69,8 +78,8 @@ const SEND_TIME_PER_BYTE: Duration = Duration::from_nanos(400);
 /// must then be replaced.
 pub(super) const BUSY_MAX: Duration = Duration::from_secs(3);
 
-/// Returns the extra timer delay while retries decide nothing. Without it, the retries of all voters and shards could
-/// saturate a slow medium by themselves.
+/// Returns the extra timer delay after this voter has retried for `stalled_for` without any slot being decided. Without
+/// it, the retries of all voters and shards could saturate a slow medium by themselves.
 pub(super) fn backoff(stalled_for: Duration) -> Duration {
     stalled_for.saturating_sub(RETRANSMIT).min(2 * RETRANSMIT)
 }
@@ -78,18 +87,21 @@ pub(super) fn backoff(stalled_for: Duration) -> Duration {
 /// The most that congestion delays a timer, so that a dead primary is still replaced.
 const CONGESTION_LAG_MAX: Duration = Duration::from_secs(1);
 
-/// How long a measurement of congestion stays valid, counted from its request. A later reply indicates an outage, not a
-/// queue.
+/// How long a measurement of congestion stays valid, counted from when its request was sent. A reply that takes longer
+/// than this is ignored, because it indicates an outage rather than a queue.
 const CONGESTION_TIME: Duration = Duration::from_secs(2);
 
-/// Measures queueing delay by how long the first request for a *contested* slot waits for a reply. A slot is contested
-/// if it takes the slow path, as when a backup proposes for it.
+/// Measures how long consensus messages wait in queues, so that the timers can lag by that too.
 ///
-/// A link's round trip excludes queues. Once they are longer than the hedge delay, every voter would contest every
-/// slot, and those messages would keep the queues full. So the timers also lag by this measurement.
+/// A link's measured round trip excludes queues. Suppose that messages queue for longer than the hedge delay. The
+/// primary then seems silent, so every backup proposes for every slot, on the slow path. Those extra messages would
+/// keep the queues full.
+///
+/// The measurement is the time from this voter's first slow-path request for a slot to the first reply for that slot.
 #[derive(Debug, Default)]
 pub(super) struct Congestion {
-    /// The slot after the last one that was requested.
+    /// One past the highest slot for which a slow-path request was sent. A request for a lower slot starts no
+    /// measurement.
     next_slot: u64,
     /// The slot that is being measured, and when it was first requested.
     pending: Option<(u64, Time)>,
@@ -138,7 +150,8 @@ impl Timing {
         }
     }
 
-    /// Adjusts the timing for links that use large-value transfers, which add `delay` to the round trip.
+    /// Adjusts the timing for links that use large-value transfers. `delay` is the queueing delay that the transfers
+    /// have measured, and is added to the round trip.
     pub(crate) fn with_transfers(self, delay: Duration) -> Self {
         Self { round_trip: self.round_trip + delay, uses_transfers: true }
     }
@@ -151,7 +164,7 @@ impl Timing {
 
     /// How late the timers must fire on these links.
     pub(super) fn lag(self) -> Duration {
-        // The shortest hedge delay already covers the three round trips of a write, if each is this short.
+        // A write takes up to three round trips. If those fit into the shortest hedge delay, no lag is needed.
         let covered_round_trip = HEDGE_MIN / 3;
         LAG_ROUND_TRIPS * self.round_trip.saturating_sub(covered_round_trip)
     }

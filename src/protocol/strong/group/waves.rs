@@ -1,11 +1,14 @@
-//! Batches the writes of a pipelined log on links of a few milliseconds.
+//! Batches the writes of a pipelined log, on links whose round trip is below `WAVES_BELOW`.
 //!
-//! Such a log lets many slots be undecided at once (a wide *window*), so that a dead primary is replaced quickly. But
-//! the library batches only when its window is full, and would give each write a slot with messages and syncs of its
-//! own. So the primary starts slots in *waves*: new entries wait until the slots of the last wave are decided, and then
-//! start together. The short messages of a wave to one voter travel as one [`Bundle`].
+//! A pipelined log lets many slots be undecided at once, so that a dead primary is replaced quickly. But the library
+//! puts several entries into one slot only when it may start no further slot. So with a deep pipeline each write would
+//! get a slot of its own, with its own messages and syncs.
 //!
-//! The library sees only a network that delays some messages.
+//! The primary therefore starts slots in *waves*. While slots 4 to 6 are undecided, for example, new entries wait. Once
+//! those slots are decided, all waiting entries start together, as the next wave. The short messages of a wave to one
+//! voter travel as one [`Bundle`].
+//!
+//! To the library this looks like a network that delays some messages.
 
 use std::time::Duration;
 
@@ -14,25 +17,28 @@ use bytes::Bytes;
 use crate::protocol::model::time::Time;
 use crate::protocol::transfer::MessageSplitter;
 
-/// The most messages that wait for the next wave: the entries that 9 voters may have in flight, with room to spare.
+/// The most messages from backups that wait for the next wave. That is more than the entries that 9 voters may have in
+/// flight.
 const WAITING_MAX: usize = 256;
 
-/// The longest wait for a wave. A queued write has no deadline until it is proposed, so without this limit it would
-/// wait as long as the log is stalled.
+/// The longest that a wave makes new entries wait. A write's timeout begins only when it is proposed. So without this
+/// limit, its client would get no reply for as long as the log is stalled.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The prefix of a bundle. The library's messages begin with `QP`.
 const BUNDLE_PREFIX: &[u8] = b"QB";
 
-/// A bundle ends at this size, at which a few more bytes of headers do not matter.
+/// No more messages are added to a bundle of this size. Beyond it, saving their headers gains little.
 const BUNDLE_BYTES_MAX: usize = 8 << 10;
 
-/// The primary's latest wave, and the entries of backups that wait for its end.
+/// The primary's latest wave, and the entries that backups have forwarded during it.
 #[derive(Debug, Default)]
 pub(super) struct Waves {
+    /// When the wave began.
     began: Time,
     /// One past the wave's last slot.
     end: u64,
+    /// The backups' messages with entries, which the library gets when the wave has ended.
     waiting: Vec<Bytes>,
 }
 
@@ -47,8 +53,9 @@ impl Waves {
         self.began < now && now < self.began + WAIT_MAX && committed < self.end
     }
 
-    /// Records that the primary has sent a request for `slot`. A new slot extends a wave that begins at this instant,
-    /// or begins the next wave if the last has ended. A repeated request changes nothing.
+    /// Records that the primary has asked the voters to record `slot`. If the wave began at this instant, a new slot
+    /// joins it. If the wave has ended, the slot begins the next one. In any other case nothing changes, as for a
+    /// retransmission.
     pub(super) fn record_slot(&mut self, now: Time, committed: u64, slot: u64) {
         if slot >= self.end && !self.blocks_new_entries(now, committed) {
             (self.began, self.end) = (now, slot + 1);
@@ -71,7 +78,7 @@ impl Waves {
 
 impl Bundle {
     /// Bundles `next` with `earlier`, which is a message or a bundle. Returns `None` if the bundle is full, or if a
-    /// message is so large that transfers could send its entries separately.
+    /// message is large enough for `protocol::transfer` to split its entries off.
     pub(crate) fn join(earlier: &[u8], next: &[u8]) -> Option<Bytes> {
         let (mut bundle, added) = if earlier.starts_with(BUNDLE_PREFIX) {
             (earlier.to_vec(), &[next][..])

@@ -1,4 +1,5 @@
 //! Routes client requests according to the service state: to the store, the log, a voter or the queue of held requests.
+//! A `Call` is such a request in its encoded form.
 
 use super::InputHandler;
 use crate::protocol::command::operation::Refused;
@@ -11,8 +12,12 @@ use crate::protocol::wire::outcome::Outcome;
 impl InputHandler<'_> {
     /// Executes, queues or refuses a request, according to the service state.
     pub(super) fn dispatch(&mut self, requester: Requester, call: Call) {
-        // Each of the next three steps either deals with the call, or gives it back. A call that passes all of them
+        // Each of the next three functions either deals with the call, or gives it back. A call that passes all of them
         // runs locally.
+        // - `settle_expired_ticket` deals with a forwarded write whose strong epoch has just ended.
+        // - `admit` turns the call away if it exceeds a limit, or if this node must hand it back to the peer that sent
+        //   it.
+        // - `enqueue` queues or refuses the call, unless the service state lets it run locally.
         let Some(call) =
             self.with_requests(|requests, cx| requests.settle_expired_ticket(cx, requester, call))
         else {
@@ -41,7 +46,8 @@ impl InputHandler<'_> {
     /// Proposes or forwards queued requests until the queue of writes stops shrinking. Then sends peers the outcomes of
     /// the requests that they have forwarded.
     pub(super) fn propose_all(&mut self) {
-        // If an entry is decided at once, the writes that did not fit into it can be proposed in the same flush.
+        // Repeat, because an entry may be decided at once, as with a single voter. The writes that did not fit into it
+        // can then be proposed right away.
         let mut queued = usize::MAX;
         while self.requests.writes_queued() < queued {
             queued = self.requests.writes_queued();
@@ -52,7 +58,8 @@ impl InputHandler<'_> {
         self.schedule_poll();
     }
 
-    /// Dispatches the held requests in order, once the replica serves again.
+    /// Dispatches the held requests in order, once the replica serves again. While its links are still coming up, it
+    /// also waits for the handshakes with voters that it needs to propose or forward.
     pub(super) fn release_held(&mut self) {
         if !self.requests.has_held_requests() {
             return;
@@ -67,7 +74,8 @@ impl InputHandler<'_> {
         self.propose_queued();
     }
 
-    /// Proposes or forwards the queued requests. Those that were queued for another service state are dispatched again.
+    /// Proposes or forwards the queued requests. If requests were queued for forwarding and this member no longer
+    /// forwards, they are dispatched again.
     pub(super) fn propose_queued(&mut self) {
         self.with_requests(|requests, cx| requests.propose(cx));
         let service = self.service();

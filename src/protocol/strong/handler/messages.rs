@@ -1,4 +1,5 @@
-//! Dispatches peers' strong-mode messages and handshakes to the parts that handle them.
+//! Dispatches peers' strong-mode messages and handshakes to the component that handles them: `log` (consensus),
+//! `requests` (clients' reads and writes) or `control` (the voter set, mode switches and generations).
 
 use bytes::Bytes;
 
@@ -28,8 +29,9 @@ impl InputHandler<'_> {
         }
         self.log.record_peer_epoch(peer, epoch);
         match message {
-            // A message between voters, usually of the consensus library. `from` is the sender's voter id with the
-            // number of its last record.
+            // A message between voters, usually of the consensus library. `from` is the sender's voter id, and the
+            // number of the last consensus record that it has made durable. `bytes` may be a bundle of several
+            // payloads.
             StrongMessage::Core { to, from, applied, bytes } => {
                 for bytes in Bundle::split(bytes) {
                     if !self.log.check_sender(
@@ -46,11 +48,13 @@ impl InputHandler<'_> {
                 }
                 let (sender, _) = from;
                 if !self.hard_state.ledger.voter_set.contains_key(&sender) {
-                    // The sender may be a removed voter, which learns of its removal only from a handshake.
+                    // The sender is not a voter in this member's ledger. It may have been removed without knowing it.
+                    // Only a handshake would tell it so.
                     self.effects.push(Effect::RequestHandshake(peer));
                 }
             }
-            // A voter's progress report.
+            // A voter reports how many slots it has applied, its wall-clock time, and which voter it takes for the
+            // primary.
             StrongMessage::Applied { from: (voter, last_record), slot, wall, primary }
                 if self.hard_state.node_of(voter) == Some(peer) =>
             {
@@ -62,7 +66,7 @@ impl InputHandler<'_> {
             StrongMessage::Applied { .. } | StrongMessage::Voted { .. } => {
                 self.state.counters_mut().messages_refused += 1
             }
-            // The query of a quorum read. `Mark` answers it with the end of the voter's log.
+            // For a quorum read, the peer asks where this voter's log ends. The reply is a `Mark`, with that position.
             StrongMessage::Ask { to, number } => {
                 self.log.send_mark(self.state, self.now, peer, to, number, self.output)
             }
@@ -71,7 +75,8 @@ impl InputHandler<'_> {
                     requests.receive_mark(cx, peer, from, number, mark)
                 });
             }
-            // A request for a state transfer. `Install` answers it.
+            // A voter that has fallen behind requests a state transfer. `held` is its version vector, and the reply is
+            // an `Install`.
             StrongMessage::Catch { held: Digest(held) } => self.log.receive_state_request(
                 self.state,
                 self.gossip.peers(),
@@ -81,13 +86,18 @@ impl InputHandler<'_> {
                 self.output,
             ),
             StrongMessage::Install(install) => self.receive_install(peer, epoch, *install),
-            // Clients' requests from a member that does not propose them itself. `anew` acknowledges the calls that
-            // this member has sent back unexecuted.
+            // The peer forwards its clients' requests, because it cannot propose them itself. They are ignored unless
+            // `origin` is the one in the peer's last handshake.
+            //
+            // Once this member has sent one of the peer's requests back unexecuted, it sends back all later ones too,
+            // to keep their order. With `anew` the peer says that it has noticed, so this member accepts its requests
+            // again.
             StrongMessage::Forward { calls, anew } if self.roster.is_incarnation(peer, origin) => {
                 if anew {
                     self.requests.stop_returning(peer);
                 }
                 for (number, mut call) in calls {
+                    // `record_forwarded` is false for a duplicate.
                     if self.requests.record_forwarded(peer, origin, number) {
                         let arrived_at = self.now.before(call.age.take().unwrap_or_default());
                         self.dispatch(Requester::Peer(peer, number, arrived_at), call);
@@ -95,23 +105,27 @@ impl InputHandler<'_> {
                 }
                 self.requests.end_run();
             }
+            // The replies to requests that this member has forwarded.
             StrongMessage::Forwarded { outcomes } => {
                 for (number, outcome) in outcomes {
                     let is_first_return = self.with_requests(|requests, cx| {
                         requests.receive_outcome(cx, peer, number, outcome)
                     });
                     if is_first_return {
-                        // The peer sends requests back, so it may know a newer voter set.
+                        // The peer has begun to send this member's requests back unexecuted, perhaps because it no
+                        // longer votes. Its handshake would have the newer voter set.
                         self.effects.push(Effect::RequestHandshake(peer));
                     }
                 }
             }
+            // Any other message goes to `control`. `step` runs the closure with the context that `control` needs.
             message => self.step(|control, cx| control.receive(cx, peer, message)),
         }
     }
 
-    /// Handles one payload of a `Core` message. It is either a *side message*, one of this crate's own messages between
-    /// voters, or else a message of the consensus library.
+    /// Handles one payload of a `Core` message. Besides the consensus library's messages, voters exchange four of this
+    /// crate's own: clock probes, cost reports for choosing the primary, requests to propose cutoffs, and `Recall`s,
+    /// which fetch the outcomes of log entries.
     fn receive_payload(&mut self, peer: NodeId, to: Voter, bytes: Bytes) {
         if let Some(probe) = ClockProbe::decode(&bytes) {
             self.log.receive_clock_probe(self.state, self.hard_state, peer, probe, self.output);
@@ -138,7 +152,8 @@ impl InputHandler<'_> {
         }
     }
 
-    /// Compares the peer's voter set and ledger with this member's, and adopts what is newer.
+    /// Handles the strong-mode fields of a peer's handshake. Compares the peer's voter set and ledger with this
+    /// member's, and adopts what is newer.
     pub(super) fn on_peer_ledger(
         &mut self,
         Remote { peer, epoch, .. }: Remote,
@@ -164,6 +179,7 @@ impl InputHandler<'_> {
         if handshake.direct {
             self.control.switch.confirm_mode();
         }
+        // `start` tells, among other things, whether an operator has cancelled the cluster's start in strong mode.
         self.step(|control, cx| control.switch.on_peer_start(cx, peer, handshake.start));
     }
 }

@@ -1,11 +1,18 @@
 //! Enters a new generation, either by a quorum-loss recovery on this node or on the handshake of a peer that is in that
 //! generation already.
 //!
-//! The node that runs the recovery is its *coordinator*, and the nodes that continue are the *survivors*. In step 1
-//! each survivor leaves the old log. In step 2 the coordinator merges their data, and in step 3 it begins a new log.
+//! The node on which the operator runs the recovery is its *coordinator*, and the nodes that continue are the
+//! *survivors*. A recovery has three numbered steps (unrelated to the method `step`, which makes one call into
+//! `Control`):
 //!
-//! A step that needs the shard to carry out an effect is split into two functions, and `Effect::Resume` leads from the
-//! first to the second. The first begins a journal *unit* and the second ends it, so their records are atomic.
+//! 1. Each survivor leaves the old log and stops taking writes (`join_generation`, then `enter_generation`).
+//! 2. The coordinator fetches and merges the survivors' data (`poll_recovery`).
+//! 3. The coordinator retires the other members and begins a new log (`poll_recovery`, then `begin_recovered_log`).
+//!
+//! Steps 1 and 3 take two functions each, because the shard may have to carry out effects in between. The first
+//! function then queues `Effect::Resume` behind those effects, and that calls the second. All journal records from
+//! `begin_unit` in the first function to `end_unit` in the second become durable together, so a crash cannot leave
+//! either step half done.
 
 use super::InputHandler;
 use crate::protocol::command::flush;
@@ -21,8 +28,12 @@ use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::strong_message::StrongEvent;
 
 impl InputHandler<'_> {
-    /// Compares the histories in a handshake: the generations, and whether the voter groups can merge. As a result,
-    /// this node may join the peer's generation, learn that it is superseded, or report a split.
+    /// Compares this node's generation and voter group with those in a peer's handshake. As a result, this node may:
+    ///
+    /// - move to the peer's generation;
+    /// - learn that it is *superseded*, which means that its cluster was recovered without it;
+    /// - report a *split*: both are in one generation, but each has its own voter group, and neither can adopt the
+    ///   other's.
     pub(super) fn on_peer_generation(
         &mut self,
         Remote { peer, epoch, .. }: Remote,
@@ -60,7 +71,7 @@ impl InputHandler<'_> {
         if relation == Relation::Same
             && group_info.is_some_and(|group_info| group_info.ledger.is_some())
         {
-            // The peer has a log in this generation, so any recovery has finished.
+            // The peer already has this generation's log, and step 3 begins that log. So any recovery has finished.
             self.step(Control::end_merging);
         }
         self.step(|control, cx| {
@@ -68,8 +79,8 @@ impl InputHandler<'_> {
         });
     }
 
-    /// Moves this node to the generation in `lineage`. If its recovery is still running, this is step 1: the node
-    /// leaves the old log.
+    /// Moves this node to the generation in `lineage`. If the recovery that created that generation is still running
+    /// (`merging` is set), this begins step 1: the node leaves the old log.
     pub(super) fn join_generation(&mut self, lineage: Lineage) {
         self.step(|control, cx| control.generations.move_to_generation(cx, lineage));
         let Some(merging) = self.hard_state.lineage.merging.clone() else {
@@ -80,15 +91,17 @@ impl InputHandler<'_> {
         if merging.coordinator != self.state.config().node {
             return self.enter_generation();
         }
-        // A damaged or resyncing coordinator has no peer left to copy from. So it ends the resync with its own data,
-        // and a damaged one first begins a resync for that purpose.
+        // A damaged or resyncing node normally waits for a peer's full copy, but a coordinator may have no such peer
+        // left. `JoinAlone` therefore ends its resync with only its own data. A damaged coordinator first begins a
+        // resync, so that there is one to end.
         if self.state.integrity().is_damaged() {
             self.effects.push(Effect::Resync(Distrust::Asked, None));
         }
         self.effects.extend([Effect::JoinAlone, Effect::Resume(RecoveryStep::EnterGeneration)]);
     }
 
-    /// The rest of step 1: takes no more writes until the new log begins.
+    /// Completes step 1: fences this node, so that it takes no writes until the new log begins, and enters the new
+    /// generation's first epoch.
     pub(super) fn enter_generation(&mut self) {
         let Lineage { generation, merging, .. } = self.hard_state.lineage.clone();
         if let Some(merging) = merging {
@@ -108,8 +121,8 @@ impl InputHandler<'_> {
             return;
         };
         self.output.append.begin_unit();
-        // Delete the keys of an unfinished flush now. Once clients write again in eventual mode, such a delete could
-        // undo a new write to its key.
+        // An asynchronous flush hides its keys at once and deletes them later. If one is unfinished, delete its keys
+        // now. Once clients write again in eventual mode, a later delete could undo a new write to the same key.
         let now = self.now;
         for cells in flush::remainder(self.state.store(), self.hard_state.ledger.wall) {
             for slice in cells.chunks(flush::AT_ONCE_MAX) {
@@ -122,14 +135,14 @@ impl InputHandler<'_> {
         self.effects.push(Effect::Resume(RecoveryStep::BeginLog(mode)));
     }
 
-    /// The rest of step 3: begins the new log.
+    /// Completes step 3: begins the new log.
     pub(super) fn begin_recovered_log(&mut self, mode: Mode) {
         self.step(Control::end_merging);
         self.step(|_, cx| voters::begin_recovered_log(cx, mode));
         self.output.append.end_unit();
     }
 
-    /// Journals the hard state urgently, and sends a handshake to every peer.
+    /// Journals the hard state with an immediate sync, and sends a handshake to every peer.
     fn announce_hard_state(&mut self) {
         self.state.record_hard_state(self.hard_state, self.output);
         self.output.append.urgent = true;

@@ -1,7 +1,8 @@
-//! Runs the log, and applies the slots that it decides.
+//! Drives the consensus library, and applies the log slots that it decides.
 //!
-//! A voter *follows* the log while it applies each decided slot. One that has missed slots stops following, buffers
-//! later ones, and resumes after a *state transfer* from another voter.
+//! A voter *follows* the log while it applies each decided slot. If it has missed slots that it can no longer fetch, it
+//! stops following and buffers the later ones. Another voter then sends it a *state transfer* (an `Install`): the cells
+//! that it lacks, and the ledger. After that it applies the buffered slots, and follows again.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -23,7 +24,8 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{Install, StrongEvent};
 
 impl InputHandler<'_> {
-    /// Carries out the consensus library's actions until none is left.
+    /// Carries out the consensus library's actions until none is left. Then sends the replies that have become ready:
+    /// to writes whose TTL the voters' clocks had to confirm (`confirm_leases`), and to reads that waited for a quorum.
     pub(super) fn advance_log(&mut self) {
         if self.log.group().is_none() {
             return;
@@ -45,8 +47,13 @@ impl InputHandler<'_> {
         }
     }
 
-    /// Starts the first piece of work that waited for the library to be idle. Returns whether there was any, in which
-    /// case the library may have new actions.
+    /// Starts the first of these tasks that is due. Returns whether it started one, in which case the library may have
+    /// new actions.
+    ///
+    /// 1. At the primary, proposing the backups' entries that waited for its last group of slots (a *wave*).
+    /// 2. Truncating the log.
+    /// 3. Proposing empty entries, because a new voter set takes effect only some slots after its decision.
+    /// 4. Continuing to replace the primary.
     fn start_more_log_work(&mut self) -> bool {
         self.log.start_wave(self.now)
             || self.log.truncate(self.state, self.gossip.peers(), self.hard_state, self.now)
@@ -54,7 +61,8 @@ impl InputHandler<'_> {
             || self.continue_takeover()
     }
 
-    /// Fills more slots if this voter is replacing the primary. Returns whether it did.
+    /// If this voter is replacing a silent or failed primary, proposes more empty entries to do so. Returns whether it
+    /// proposed any.
     fn continue_takeover(&mut self) -> bool {
         self.log.is_taking_over()
             && self.log.take_over(self.state, self.gossip.peers(), self.hard_state, self.now)
@@ -75,11 +83,13 @@ impl InputHandler<'_> {
             GroupOutput::Persist(batch) => {
                 todo.extend(self.log.persist(self.state, self.now, batch, self.output));
             }
+            // A slot is decided. `commit` returns its entries if this voter can apply them now.
             GroupOutput::Commit { slot, entries } => {
                 if let Some(entries) = self.log.commit(self.hard_state, self.now, slot, entries) {
                     self.apply_slot(slot, entries);
                 }
             }
+            // One of this voter's own proposals is decided.
             GroupOutput::Committed { proposal, slot } => {
                 self.requests.record_committed(proposal, slot)
             }
@@ -88,7 +98,8 @@ impl InputHandler<'_> {
             }
             GroupOutput::Reconfigured(voters) => {
                 let nodes = voters.iter().filter_map(|voter| self.hard_state.node_of(*voter));
-                // Announce the new voter set, and send any read query in flight to the new voters too.
+                // Emit the new voter set as an event. A linearizable read may be querying the voters, so ask the new
+                // ones too.
                 self.output.emit_strong(StrongEvent::Seated { nodes: nodes.collect() });
                 self.with_requests(|requests, cx| requests.send_read_query(cx));
             }
@@ -115,18 +126,22 @@ impl InputHandler<'_> {
         self.log.end_slot(self.state, self.hard_state, slot, self.output);
     }
 
-    /// Applies one entry. `actions` are its decoded calls, if it has any.
+    /// Applies one log entry. If the entry contains calls (encoded requests), `actions` are those calls, decoded.
     pub(super) fn apply_entry(&mut self, entry: Entry<'_>, actions: &mut [Action<'_>]) {
         match entry {
+            // A rewind sets the log's time back, because the members' clocks were set back.
             Entry::Rewind(rewind) => self.applier().apply_rewind(rewind),
+            // Entry `number` of the proposer `by`, which had applied `rewinds` rewinds when it proposed it.
             Entry::Calls { by, number, epoch, mut calls, rewinds, header } => {
                 Log::retime_calls_after_rewind(self.hard_state, rewinds, &mut calls);
                 let mut applier = self.applier();
+                // `ttl_start` is `None` if the entry is void, for example because its epoch has ended. Of its own
+                // entry, a voter gets back the calls that were void or did not fit into the slot.
                 let ttl_start = applier.admit_entry(epoch, rewinds, header);
                 let mut unapplied = applier.apply_calls(by, number, ttl_start, calls, actions);
                 unapplied.retain(|(requester, _)| *requester != Requester::GivenUp);
                 if !unapplied.is_empty() {
-                    // Requeue the unapplied calls ahead of newer writes.
+                    // Submit them again, ahead of the writes that were queued after them.
                     let later = self.requests.begin_requeue();
                     unapplied
                         .into_iter()
@@ -139,9 +154,10 @@ impl InputHandler<'_> {
             Entry::Relax { epoch } => {
                 if self.applier().apply_relax(epoch) {
                     self.enter_epoch();
-                    // No voter will apply this voter's undecided entries now, and it may be removed before it sees them
-                    // decided. So treat them as decided: their epoch has ended, which voids them, and their calls are
-                    // dispatched again.
+                    // This voter may have proposed entries that are still undecided. They belong to the epoch that has
+                    // just ended, so no voter will execute their calls. Their clients must not wait for the decision,
+                    // because this voter may be removed before it sees it. So apply the entries here and now: the
+                    // `Calls` arm finds them void, and submits their calls again.
                     for bytes in self.requests.certainly_undecided_entries() {
                         if let Ok((entry, mut actions)) = decode_entry(&bytes) {
                             self.apply_entry(entry, &mut actions);
@@ -149,19 +165,21 @@ impl InputHandler<'_> {
                     }
                 }
             }
-            // An orphaned write. Only releases before 0.4.0 propose this entry.
+            // Writes an orphan to the store. Only releases before 0.4.0 propose this entry.
             Entry::Adopt { stamp, dot, cell } => {
                 if Log::should_write_orphan(self.state, self.hard_state, stamp, dot, &cell) {
                     self.applier().write_log([CellWrite { seen: Seen::default(), ..cell }]);
                 }
             }
+            // `control` applies the other entries, such as those that prepare a switch or change the voters.
             entry => self.step(|control, cx| control.apply(cx, entry)),
         }
     }
 
     /// Applies the entry that opens a strong epoch, and retires the members that the switch left out.
     ///
-    /// This voter keeps following the log only if it holds exactly the *base*, the writes with which the epoch begins.
+    /// The epoch begins with the *base*: the writes that the members had when they were fenced. Every voter must
+    /// execute the log on the same data, so this voter stops following unless its data is exactly the base.
     pub(super) fn apply_open(&mut self, entry: Entry<'_>) {
         let Some((base_status, left_out)) =
             self.log.open_strong_epoch(self.state, self.roster, self.hard_state, entry)
@@ -172,17 +190,18 @@ impl InputHandler<'_> {
             self.log.stop_following(self.state, self.hard_state, self.output);
         }
         self.enter_epoch();
-        // `enter_epoch` has compared the data with the base. It has set `hard_state.left_out` if some of the data
-        // cannot merge, and has then requested a resync already.
+        // `enter_epoch` has looked for writes beyond the base. If they can merge through the log, it has set
+        // `has_late_writes`. If they cannot, it has set `hard_state.left_out`, which means "must resync", and has
+        // requested that resync.
         let has_extra_writes = self.hard_state.has_late_writes || self.hard_state.left_out;
         if has_extra_writes {
             self.log.stop_following(self.state, self.hard_state, self.output);
         }
+        // This voter has the base's dots but other cells, and no extra write explains that. Its data is corrupt.
         if base_status == BaseStatus::Differs && !has_extra_writes {
             self.effects.push(Effect::Resync(Distrust::Differs, None));
         }
-        // Every voter retires the left-out members, since any voter may fail. A member that has restarted since the
-        // switch began is not retired.
+        // Every voter retires the left-out members, because a single voter with that job could fail before doing it.
         if !self.state.may(Duty::Membership) {
             return;
         }
@@ -194,6 +213,7 @@ impl InputHandler<'_> {
                 names.collect::<Vec<_>>().join(", ")
             )));
         }
+        // A member that has restarted since the switch began has a higher incarnation, and is not retired.
         for (node, incarnation) in &left_out {
             let member = self.roster.member(*node);
             if member.is_some_and(|member| member.incarnation <= *incarnation) {
@@ -204,16 +224,19 @@ impl InputHandler<'_> {
 
     /// Validates and merges a state transfer, which lets this voter skip the slots that it has missed.
     pub(super) fn receive_install(&mut self, peer: NodeId, epoch: Epoch, mut install: Install) {
-        // `captured` has the sender's version vector. It is present only if the chunk has all the missing cells.
+        // `captured` has the sender's version vector. The sender includes it only if the chunk has all the cells that
+        // this voter lacks. A partial transfer is ignored.
         let Some(captured) = install.chunk.captured.take() else { return };
         let (writes, ledger) = (std::mem::take(&mut install.chunk.writes), &install.ledger);
         let is_acceptable =
             self.log.accepts_install(self.state, self.hard_state, epoch, ledger, &captured.vector)
                 && self.state.validate_capture(&captured).is_ok();
+        // A vector's marker names its latest fold. Both voters must have folded the same origins.
         let has_same_fold = captured.vector.marker() == self.state.vector().marker();
         if !is_acceptable || !has_same_fold {
             return;
         }
+        // Journal the cells and the new log position as one atomic unit.
         self.output.append.begin_unit();
         for write in writes {
             if self.state.validate_write(&write).is_err() {
@@ -222,7 +245,8 @@ impl InputHandler<'_> {
             self.state.raise_lamport(write.stamp.lamport);
             self.with_writer(|writer, output| writer.merge(write, output));
         }
-        // Count all of the sender's dots as held, including those whose cells were overwritten.
+        // Add all of the sender's dots to this voter's vector. That includes the dots whose cells were overwritten, and
+        // so were not sent.
         self.state.hold(&captured.vector, self.output);
         let installed =
             self.log.install(self.state, self.hard_state, self.now, install, self.output);
@@ -238,7 +262,8 @@ impl InputHandler<'_> {
 
     /// Applies the slots that were buffered while this voter did not follow the log.
     pub(super) fn resume_following(&mut self) {
-        // The skipped slots may have decided a requested switch, so pending switch requests must check the mode again.
+        // An operator may be waiting for a mode switch that one of the skipped slots has decided. So the pending switch
+        // requests must check the mode again.
         self.control.switch.reset_mode_checks();
 
         while let Some((slot, entries)) =
@@ -249,7 +274,8 @@ impl InputHandler<'_> {
         self.advance_log();
     }
 
-    /// Sends the messages and does the work that waited for a sync.
+    /// Handles a journal sync that has made the records up to the sync token `token` durable. Sends the messages, and
+    /// carries out the library's actions, that waited for it.
     pub(super) fn on_durable(&mut self, token: u64) {
         while let Some((to, message)) = self.log.take_synced_message(token) {
             self.send(to, message);

@@ -1,5 +1,9 @@
 //! Strong mode's background work: `settle` runs after every input or batch of requests, and `poll` runs on a timer
 //! while any work is pending.
+//!
+//! Both only call the components in a fixed order, and each component decides whether it has anything to do.
+//! `self.step` calls a part of `Control` (the voter set, the mode switch, late writes or recovery) and then runs the
+//! follow-up work that this part has queued. `self.with_requests` calls the part that handles clients' requests.
 
 use super::InputHandler;
 #[cfg(test)]
@@ -11,7 +15,8 @@ use crate::protocol::strong::{late, mode, status};
 use crate::protocol::wire::ledger::Call;
 
 impl InputHandler<'_> {
-    /// Advances the log and releases held requests. Runs after every input or batch of requests.
+    /// Advances the log, and runs the delayed requests that need not wait any longer. Runs after every input or batch
+    /// of requests.
     pub(super) fn settle(&mut self) {
         if self.log.halted().is_some() {
             // A halted replica only times out its requests in flight.
@@ -23,32 +28,37 @@ impl InputHandler<'_> {
             return;
         }
         self.step(|_, cx| late::resync_if_needed(cx));
+        // Start this voter's consensus replica if it is not running yet. `entropy` is the random seed from start-up.
         let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
         self.log.begin_voting(self.state, self.gossip.peers(), self.hard_state, self.now, entropy);
-        // A voter that has restarted got no `LinkDown` for the members that went down meanwhile. So it counts all
-        // members without a link as down.
+        // When a member goes down, the voters end its term, so that the log skips its unfinished writes. A voter that
+        // has restarted got no `LinkDown` for the members that went down meanwhile. It therefore counts all members
+        // without a link as down.
         if self.requests.terms.has_restarted() && self.log.group().is_some() {
             let members = Vec::from_iter(self.roster.actives().map(|(node, _)| node));
             self.with_requests(|requests, cx| requests.terms.mark_unlinked_as_down(cx, members));
         }
+        // A large entry is first *staged*: sent to the voters ahead of its proposal. Propose those that have arrived.
         self.with_requests(|requests, cx| requests.propose_staged(cx));
         // Check whether another voter would be a better primary.
         if self.control.voters.primary.is_due(self.now) {
             self.step(|control, cx| control.voters.primary.review(cx));
         }
         self.advance_log();
-        // A voter pauses gossip deltas while it fetches many missed slots. Resume them once that is over.
+        // A voter that fetches many missed slots pauses gossip deltas meanwhile. Resume them once it has the slots.
         if !self.log.is_replaying(self.hard_state, self.now) {
             self.gossip.resume_deltas(self.state, self.now, self.output);
         }
         self.log.send_due_messages(self.state, self.now, self.output);
         self.control.switch.tick(self.now);
+        // Send the next of this member's late writes through the log.
         if self.hard_state.has_late_writes
             && let Some(batch) = self.step(|it, cx| it.late.advance(cx))
         {
             self.dispatch(Requester::Late, batch);
         }
         self.release_held();
+        // At a member that gets the log's writes by gossip, make the next poll sync them.
         self.log.on_gossiped_writes(self.hard_state, self.output);
         self.schedule_poll();
     }
@@ -76,22 +86,25 @@ impl InputHandler<'_> {
         if self.state.has_injected_bug(InjectedBug::ContinuesWithoutQuorum) {
             self.log.become_sole_voter(self.state, self.gossip.peers(), self.hard_state, self.now);
         }
+        // Adapt the log's timers to the current round trips, and sync the records that were appended without a sync.
         self.log.retime(self.state, self.gossip.peers(), self.hard_state, self.now);
         self.log.request_sync(self.state, self.output);
         self.time_out_requests();
-        // Act on a change of this node's `--consistency` flag.
+        // Publish this node's `--consistency` flag in its roster entry, and request a switch if the flag has changed.
         if self.step(|control, cx| control.switch.update_request(cx)) {
             self.effects.push(Effect::DeclareFlag);
             self.step(|control, cx| control.switch.request_switch(cx));
         }
+        // Advance, in this order: the choice of the first voters, the recovery of a sole voter that has lost its vote,
+        // a quorum-loss recovery, a mode switch, and this voter's fetching of the data that a switch needs.
         self.step(|control, cx| control.voters.poll_bootstrap(cx));
         self.step(|control, cx| control.voters.poll_voter_recovery(cx));
         self.poll_recovery();
         self.poll_switch();
         self.step(|control, cx| control.switch.poll_drain(cx));
 
-        // Ask for the replies to this voter's own entries before a state transfer, so that they arrive before their
-        // slots are skipped.
+        // A state transfer skips the slots that this voter has missed, and with them the outcomes of its own entries in
+        // those slots. Ask the other voters for those outcomes first (`Recall`), so that they arrive in time.
         self.with_requests(|requests, cx| Recall::request(requests, cx));
         if self.log.poll_state_transfer(
             self.state,
@@ -102,9 +115,12 @@ impl InputHandler<'_> {
         ) {
             self.resume_following();
         }
+        // A node's cutoff is the term below which the log skips its writes. Propose the cutoffs that must rise, and ask
+        // the other voters to propose those for which reads have waited too long.
         self.with_requests(|requests, cx| requests.propose_cutoffs(cx));
         self.with_requests(|requests, cx| requests.terms.request_cutoffs(cx));
         self.with_requests(|requests, cx| requests.propose_if_stuck(cx));
+        // Read the other voters' clocks while one of them seems to have been set.
         self.log.poll_readings(self.state, self.gossip.peers(), self.hard_state, self.output);
         self.with_requests(|requests, cx| requests.retry_read_query(cx));
         self.step(|control, cx| control.voters.poll_voter_set(cx));
@@ -120,11 +136,12 @@ impl InputHandler<'_> {
         if let Some(clocks_time) =
             self.log.poll_rewind(self.state, self.roster, self.hard_state, self.now, service)
         {
-            // The log's time seems to be ahead of the clocks. Check that with an empty call: it takes a slot, so the
-            // voters send progress reports, which carry their clocks.
+            // The log's time seems to be ahead of the voters' clocks, and may have to be set back. Confirm that with
+            // fresh clock values: propose an empty call, after which each voter sends a progress report with its clock.
             self.dispatch(Requester::Internal, Call::tick(clocks_time));
         }
 
+        // If the primary is down or silent, propose empty entries until the library replaces it.
         self.log.take_over(self.state, self.gossip.peers(), self.hard_state, self.now);
         self.with_requests(|requests, cx| requests.send_outcomes_to_peers(cx));
         self.advance_log();
@@ -133,6 +150,7 @@ impl InputHandler<'_> {
 
     /// Advances the switch requests and any running switch.
     pub(super) fn poll_switch(&mut self) {
+        // If the cluster is to start in strong mode, request its first switch once enough members are linked.
         self.step(|control, cx| control.switch.begin_strong(cx, &control.voters));
         let mut still_pending = Vec::new();
         for mut request in self.control.switch.take_requests() {
@@ -148,8 +166,9 @@ impl InputHandler<'_> {
             still_pending.extend(self.step(|_, cx| mode::answer_if_finished(cx, request, outcome)));
         }
         self.control.switch.put_back(still_pending);
-        // These are separate steps, because each must see this node's own reply to the one before. A message to this
-        // node itself is delivered only after the step.
+        // If this voter drives the switch, it fences the members (`drive`), has the voters fetch all writes (`drain`)
+        // and proposes the strong epoch (`open`). Each of these needs this node's own reply to the one before, and a
+        // message to this node itself is delivered only when `step` returns. They are therefore three calls of `step`.
         if let Some(members) = self.step(|control, cx| control.switch.drive(cx)) {
             self.step(|control, cx| control.switch.drain(cx, &members));
             self.step(|control, cx| control.switch.open(cx));

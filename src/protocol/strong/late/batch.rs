@@ -1,12 +1,16 @@
 //! The log call that merges late writes, from wire level 24.
 //!
-//! A write is *late* if it precedes the last strong epoch and is not in that epoch's *base*, the writes that it began
-//! with. Its member, the *sender*, submits such writes in batches, and every voter merges a batch at the same slot.
+//! A write is *late* if it precedes the last strong epoch and is not in that epoch's *base*, the writes that the epoch
+//! began with. The member that has such writes, the *sender*, submits them in batches, and every voter merges a batch
+//! at the same slot.
 //!
-//! All voters must reach the same data, although they collect tombstones at different times. Consider a tombstone that
-//! would supersede a late write:
-//! - If the sender lacks it, every voter still has it, because collection waits for the sender.
-//! - If the sender has collected it, some voters may still have it. They collect it before the merge.
+//! All voters must reach the same data, although they collect tombstones at different times. A voter that still had a
+//! tombstone would drop a late write that it supersedes, while a voter that had collected it would keep the write. Two
+//! cases matter:
+//! - The sender has never received the tombstone. Then every voter still has it, because collection waits for the
+//!   sender. All voters drop the write.
+//! - The sender has collected the tombstone, but some voters still have it. They collect it just before the merge, so
+//!   all voters keep the write.
 
 use std::collections::BTreeSet;
 
@@ -31,18 +35,22 @@ use crate::protocol::write::WritePath;
 /// Starts an encoded batch: MessagePack's `true`, which starts no other call.
 const TAG: u8 = 0xc3;
 
-/// The size limit of a batch, because clients' writes wait behind it. It is no lower because a transaction is sent
-/// without the cells that later writes have replaced. It appears whole only if those writes are in the same batch.
+/// The size limit of a batch. It is low because clients' writes wait behind a batch.
+///
+/// A still lower limit would split more transactions. Suppose that a transaction sets `a` and `b`, and a later write
+/// overwrites `b`. The sender then stores only `a` of the transaction. If a batch ends between the two writes, readers
+/// see the new `a` with the old `b` until the next batch has merged.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
 /// A batch keeps the cells of one write together up to this size. Beyond it the write is split, so that each batch fits
 /// into a log entry.
 const WRITE_BYTES_MAX: usize = 4 << 20;
 
-/// The answer to a batch that would delete a stream's older entries and leave its newer ones.
+/// The answer to a batch that would delete a stream's older entries and leave its newer ones. The sender then resyncs,
+/// which sets such writes aside as orphans.
 pub(super) const WOULD_DELETE_PART_OF_STREAM: Answer = Answer::NilArray;
 
-/// The answer to a batch that the log cannot take now.
+/// The answer to a batch that the log cannot take now. The sender tries again after a pause.
 const NOT_NOW: Answer = Answer::Nil;
 
 /// Late writes with their own dots and stamps.
@@ -51,11 +59,13 @@ pub(crate) struct LateBatch {
     writes: Vec<Write>,
     /// The sender's version vector, which shows the tombstones that it has seen.
     seen: VersionVector,
-    /// Only in the last batch: the late dots whose cells were replaced or deleted. Another member may still hold those
-    /// cells, and must not bring them back.
+    /// Only in the last batch: a vector of the late dots whose cells the sender no longer stores, because they were
+    /// replaced or deleted. Another member may still store those cells. The voters mark the dots as received, so that
+    /// it cannot bring them back.
     superseded: Option<Captured>,
-    /// Only in the last batch, from level 25: the sender's reserved cells beyond the base, such as roster entries. They
-    /// may have replaced the cells of some `superseded` dots, and replicas with the same dots must have the same cells.
+    /// Only in the last batch, from level 25: the sender's cells of reserved (internal) keys that are not in the base,
+    /// such as roster entries. Such a cell may be what replaced the cell of a `superseded` dot. A voter that marks that
+    /// dot must get the replacement too, because replicas with the same dots must have the same cells.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     reserved: Vec<Write>,
 }
@@ -81,7 +91,7 @@ impl LateBatch {
         let mut sent_end_markers = BTreeSet::new();
         let mut bytes = 0;
         loop {
-            // Merge the origins' cells by stamp: take the next cell of the origin whose next stamp is lowest.
+            // Interleave the origins' cells by stamp: take the next cell of the origin whose next stamp is lowest.
             let next_stamps =
                 cells_by_origin.iter_mut().filter_map(|cells| Some((cells.peek()?.0, cells)));
             let next =
@@ -97,7 +107,8 @@ impl LateBatch {
             if batch.writes.last().is_some_and(|last| bytes > size_limit(last)) {
                 break;
             }
-            // An expired cell is sent with the cell that marks its expiry, as in a delta.
+            // If this cell is a tombstone because its key expired, also send the key's *end marker*, the cell that
+            // records the expiry. A delta does the same.
             let is_unsent = |marker_dot: &Dot| {
                 late.contains(*marker_dot) && sent_end_markers.insert(*marker_dot)
             };
@@ -123,8 +134,8 @@ impl LateBatch {
         }
     }
 
-    /// Completes the last batch, as a delta's last chunk does: adds the dots beyond the base that no longer have a
-    /// cell.
+    /// Completes the last batch by filling in `superseded` and `reserved`. This plays the part of the vector in a
+    /// delta's last chunk.
     fn finish(&mut self, state: &Replicated, ledger: &Ledger) {
         let (dots, mut stored) = (beyond_base(state, ledger), VersionVector::default());
         let cells = dots.iter().flat_map(|(origin, held)| state.store().cells_by(origin, held));
@@ -136,7 +147,9 @@ impl LateBatch {
         }
         let superseded = dots.without(&stored);
         let mut vector = superseded.clone();
-        // Name the sender's fold, as any vector does, and add the dots that the fold holds of these origins.
+        // If the sender has folded, give the vector the form that any vector has after that fold. It must contain the
+        // fold's marker dot, or a voter ignores it as belonging to another fold. And for a folded origin that it lists,
+        // it must contain that origin's folded dots too.
         if let Some(fold) = state.fold() {
             vector.insert(fold.parameters.marker);
             superseded.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
@@ -169,7 +182,8 @@ impl LateBatch {
             self.writes.iter().flat_map(|write| write.cells.iter().map(|cell| (write.stamp, cell)))
         };
         let are_late = cells().all(|(stamp, cell)| is_late(ledger, stamp, cell));
-        // A running flush would mistake the late keys for flushed ones.
+        // While a flush is running, it hides and deletes all keys that are older than it. Late writes have older
+        // stamps, so they would be deleted too.
         if !are_late || !ledger.merges_late_writes() || store.is_flushing() {
             return Some(NOT_NOW);
         }
@@ -180,7 +194,7 @@ impl LateBatch {
 
     /// Merges the writes as gossip would.
     pub(crate) fn merge(self, writer: &mut WritePath<'_>, output: &mut Output) {
-        // First collect the tombstones that the sender has collected; see the header.
+        // First collect the tombstones that the sender has collected; see the module's documentation.
         writer.state.forget_deletes(&self.writes, &self.seen, output);
         writer.state.store_mut().set_merging_late(true);
         for write in self.writes {
@@ -195,19 +209,21 @@ impl LateBatch {
                     writer.merge(write, output);
                 }
             }
-            // Count the superseded dots as held, so that nobody sends their cells again.
+            // Add the superseded dots to this voter's vector, so that no peer sends their cells again.
             writer.state.hold(&vector, output);
         }
     }
 }
 
-/// Whether a cell is late, given that it is not in the base: it is a client's, and precedes the last strong epoch.
+/// Whether a cell is late, given that it is not in the base: its key is a client's and not a reserved one, and it
+/// precedes the last strong epoch.
 pub(super) fn is_late(ledger: &Ledger, stamp: Stamp, cell: &CellWrite) -> bool {
     !cell.key.is_reserved()
         && ledger.opened.as_ref().is_some_and(|strong_epoch| stamp.epoch < strong_epoch.epoch)
 }
 
-/// Whether a cell would delete a stream's older entries and leave its newer ones.
+/// Whether a late cell would delete a stream's older entries and leave its newer ones. An example is a `DEL` of a key
+/// to which `XADD` has added an entry with a greater stamp.
 pub(super) fn deletes_part_of_stream(
     store: &Store,
     wall: WallTime,

@@ -1,9 +1,11 @@
-//! Deletes the keys that expired while their member was away and missed a switch to strong mode.
+//! When a member returns after missing a switch to strong mode, deletes the expired keys that only it has.
 //!
-//! The member's *late writes* are those that missed the switch. A key that holds only late writes, and has expired when
-//! its member returns, counts as deleted right after its last write. Otherwise its content and its TTL would merge with
-//! a key that others have created under the same name. The deletion is an *end marker*, the cell that records an
-//! expiry.
+//! Say that member A writes key K with a TTL while it is away. These are late writes. K expires, and meanwhile the
+//! cluster creates another key named K. If A simply merged the cluster's cells, the old K's content and TTL would mix
+//! with the new K.
+//!
+//! So A first writes an *end marker* for K, the tombstone that records an expiry and removes the key's older cells. The
+//! marker's stamp is just above that of A's last write to K, as if A had deleted K right after that write.
 
 use crate::protocol::lifecycle::backdate::backdate;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Write};
@@ -18,10 +20,11 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::write::WritePath;
 
-/// Writes an end marker for each such key, as one more late write. It must run before any cell of a peer is merged.
+/// Writes an end marker for each expired key that has only late writes. The markers become late writes too. It must run
+/// before any cell of a peer is merged.
 ///
-/// The dots in `seen_by_peer` do not count as late: another member may have delivered the key, and the cluster may have
-/// extended its TTL.
+/// `seen_by_peer` has the dots that the peer has received. These do not count as late: another member may have brought
+/// them to the cluster, which may then have extended the key's TTL.
 pub(crate) fn delete_expired(
     writer: &mut WritePath<'_>,
     ledger: &Ledger,
@@ -30,7 +33,8 @@ pub(crate) fn delete_expired(
 ) {
     let (state, store) = (&*writer.state, writer.state.store());
     let Some(mut late) = store.late().cloned() else { return };
-    // A `Slot` is a key's index in the store. This starts at the earliest deadline.
+    // List all keys that have expired by now, from the earliest possible (deadline, slot). A `Slot` is a key's number
+    // in the store.
     let expired = store.expiring_from((0, Slot(0)), state.wall());
     let mut keys: Vec<_> = expired.filter_map(|(_, slot)| store.key_at(slot)).collect();
     keys.sort_unstable();
@@ -47,7 +51,8 @@ pub(crate) fn delete_expired(
     writer.state.store_mut().set_late(Some(late));
 }
 
-/// Returns the stamp of an expired key's last write and its end marker, if all its live cells are late.
+/// Returns the stamp of an expired key's last write, and an end marker for the key. Returns `None` if a live cell of
+/// the key is not late or is known to the peer, or if the marker could not be merged as a late write.
 fn end_marker_for(
     state: &Replicated,
     ledger: &Ledger,
@@ -68,7 +73,7 @@ fn end_marker_for(
         store.reader().read_key(&key, now, |visible| visible.end_marker_time()),
     );
     let content = Content::Tombstone;
-    // The writer's origin does not matter for a tombstone.
+    // Look up the dots that the marker supersedes. For a tombstone, `prepare_for` ignores the writer's origin.
     let (key, superseded_dots) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
     let marker = CellWrite { key, field, content, seen: superseded_dots };
     (super::is_late(ledger, last_stamp, &marker) && ledger.can_merge(last_stamp, &marker))

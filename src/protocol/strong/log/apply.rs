@@ -1,10 +1,12 @@
 //! Applies the log deterministically at every voter.
 //!
 //! An entry's effect depends only on the entry, the earlier entries of its slot, the ledger and the cells. A voter that
-//! cannot decode all of a slot applies none of it and halts. A slot's cells are journalled atomically with its *applied
-//! marker*, the record of the log's new position.
+//! cannot decode all of a slot applies none of it and halts. The voter journals a slot's cells and the log's new
+//! position as one atomic unit, so that after a crash it has both or neither.
 //!
 //! A voter *follows* the log while it applies each decided slot. Otherwise it buffers the slots until a state transfer.
+//!
+//! An `Entry::Calls` lists *calls*. Each is an encoded task of a client, or one of the other kinds of `Action`.
 
 use std::iter::Peekable;
 
@@ -35,7 +37,8 @@ use crate::protocol::wire::outcome::Outcome;
 /// value, so one entry could otherwise exhaust memory or outlast the clients' timeout.
 const SLOT_WRITES_BYTES_MAX: usize = 64 << 20;
 
-/// Whether a voter holds the *base*, the fenced members' writes, when a strong epoch opens.
+/// Whether a voter has the *base* when a strong epoch begins. The base is all writes of the members that took part in
+/// the switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BaseStatus {
     /// This voter has the base's dots, and the cells that the other voters agreed on.
@@ -72,7 +75,8 @@ impl Action<'_> {
 /// The slot that is being applied.
 #[derive(Debug, Default)]
 pub(super) struct CurrentSlot {
-    /// How many bytes the slot has written so far.
+    /// How much of `SLOT_WRITES_BYTES_MAX` the slot has used: the bytes that it has written, plus the work of its
+    /// writing scripts. One Lua instruction counts as about one byte.
     written_bytes: usize,
     /// Whether the hard state has changed and must be recorded.
     hard_state_changed: bool,
@@ -135,8 +139,9 @@ impl Log {
         let is_out_of_memory = false;
         let TaskResult { cells, answer, effects, work } =
             task.execute(state.store(), moment, Mode::Strong, origin, is_out_of_memory);
-        // A long script's work fills the slot as a large write does, so that other voters' entries get their turn. A
-        // read runs at only one voter, so counting it would make the voters end the slot at different calls.
+        // Count a script's work against the slot's byte limit, so that long scripts do not delay other voters' entries
+        // without bound. Count it only for writes. A read runs only at the voter that must answer it, so that voter
+        // would reach the limit at an earlier call than the others.
         if task.step.is_write() {
             self.current_slot.written_bytes +=
                 usize::try_from(work).unwrap_or(SLOT_WRITES_BYTES_MAX);
@@ -199,8 +204,8 @@ impl Log {
         true
     }
 
-    /// Applies [`Entry::Open`]. Unless the entry is stale, returns the state of this voter's base, and the members that
-    /// the switch left out, each with its incarnation.
+    /// Applies [`Entry::Open`], which begins a strong epoch. Returns whether this voter has the base, and the members
+    /// that the switch left out, each with its incarnation. Returns `None` if the entry is stale.
     pub(crate) fn open_strong_epoch(
         &mut self,
         state: &mut Replicated,
@@ -231,8 +236,10 @@ impl Log {
         let ledger = &mut hard_state.ledger;
         (ledger.epoch, ledger.phase) = (epoch, Phase::Settled);
         ledger.opened = Some(strong_epoch);
-        // Some voters may have purged expired keys. So start the log's time where all of those count as expired. The
-        // time of the last strong epoch does not carry over, because the clocks may have been set back.
+        // In eventual mode each member purges expired keys by itself, so one voter may have purged a key that another
+        // still stores. Both must treat it as absent. So the log's time starts at the latest expiry time up to which
+        // any active member has allowed purging. The log's time of the last strong epoch does not carry over, because
+        // the clocks may have been set back since.
         hard_state.ledger.wall = roster.purgeable_until(state);
         self.time.reset_log_time();
         Some((base_status, left_out))
@@ -255,8 +262,11 @@ impl Log {
         ledger.mode() == Mode::Strong && ledger.epoch.0.checked_add(1) == Some(epoch.0)
     }
 
-    /// Whether the orphan of an [`Entry::Adopt`] is to be written. It must replace a whole key that still exists, and
-    /// its writer must have seen all of the key's present cells. Outside a strong epoch it is never written.
+    /// Whether to write the orphan that an [`Entry::Adopt`] carries. Only releases before 0.4.0 propose such entries.
+    ///
+    /// The orphan is written if the mode is strong, the orphan missed the switch to that mode, and it replaces a whole
+    /// key that still exists. Its writer must also have seen every live cell of that key, so that it overwrites nothing
+    /// unknowingly.
     pub(crate) fn should_write_orphan(
         state: &Replicated,
         hard_state: &HardState,
@@ -280,8 +290,8 @@ impl Log {
         is_orphan && exists && live.iter().all(was_seen)
     }
 
-    /// Decodes a slot, begins its atomic unit in the journal and counts it as applied. Halts and returns `None` if any
-    /// of it is unreadable.
+    /// Decodes a slot, begins its atomic unit in the journal, and advances the ledger past it. If any of the slot is
+    /// unreadable, halts this voter instead and returns `None`.
     pub(crate) fn begin_slot<'a>(
         &mut self,
         state: &mut Replicated,
@@ -313,7 +323,8 @@ impl Log {
         output: &mut Output,
     ) {
         if !self.follows(hard_state) {
-            // The slot could not be applied, so do not count it. This voter needs a state transfer.
+            // This voter stopped following during the slot, so it has not applied all of it. Undo the advance that
+            // `begin_slot` made. The voter now needs a state transfer.
             hard_state.ledger.slot = slot;
         }
         if std::mem::take(&mut self.current_slot.hard_state_changed) {
@@ -340,8 +351,11 @@ impl Log {
         self.role.voting().map(|it| it.incarnation)
     }
 
-    /// Gives calls the log's present time if a *rewind* has set that time back since they were proposed. Their own,
-    /// later time would undo the rewind. `rewinds` is how many rewinds their proposer had applied.
+    /// Corrects the times of calls that were proposed before a *rewind*, an entry that sets the log's time back because
+    /// the members' clocks were set back. `rewinds` is how many rewinds the calls' proposer had applied.
+    ///
+    /// For example, a call is proposed at 13:00, and the log is rewound to 12:00 before the call is applied. The call
+    /// would advance the log to 13:00 again, so it gets the log's present time instead.
     pub(crate) fn retime_calls_after_rewind(
         hard_state: &HardState,
         rewinds: u32,
@@ -353,8 +367,9 @@ impl Log {
         }
     }
 
-    /// Advances the log's time for a call. Returns the origin and the moment with which it runs, or `None` if the
-    /// cluster was never in strong mode.
+    /// Advances the log's time to a call's time, if that is later. Returns the origin under which the call writes, and
+    /// its `Moment` (time and random seed), now with the log's time. Returns `None` if the cluster was never in strong
+    /// mode.
     pub(crate) fn begin_call(
         &mut self,
         state: &Replicated,

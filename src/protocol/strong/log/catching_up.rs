@@ -1,17 +1,23 @@
 //! State transfer to a voter that lacks part of the log, like Raft's InstallSnapshot.
 //!
-//! Such a voter stops *following* the log, and gets the log's writes by gossip like a non-voter. Once it lacks little,
-//! it sends `Catch`, short for "catch up", to another voter. That voter replies with `Install`: the remaining cells,
-//! the ledger and the consensus state of one instant, in one message. The receiver then holds exactly the sender's
-//! state, and follows again.
+//! Such a voter stops *following* the log, and catches up in two stages:
+//! 1. It gets the log's writes by gossip, like a non-voter.
+//! 2. Once it lacks little, it sends `Catch`, short for "catch up", to another voter, the *donor*. The donor replies
+//!    with `Install`: the remaining cells, the ledger and the consensus library's state, all of one instant and in one
+//!    message. The receiver then has exactly the donor's state, and follows again.
 //!
-//! If no voter follows, as after all have resynced at once, there is no sender. After a timeout, a voter whose cells
-//! exactly match its ledger's slot resumes from its own state, and then helps the others.
+//! If no voter follows, as after all have resynced at once, there is no donor. After a timeout, a voter whose cells are
+//! exactly those of the slots that its ledger counts as applied resumes from its own state. It can then be the others'
+//! donor.
+//!
+//! The log writes all its cells under one origin, so a version vector shows how many of them a replica has. In the
+//! ledger, `opened` is the last strong epoch, and its `count` is the number of cells that the log has written. `slot`
+//! is the number of applied slots, and so also the next slot to apply. `group` is this voter's instance of the library.
 //!
 //! Invariants:
 //! - A voter that does not follow applies no entry, and answers no quorum read from its own data.
-//! - The sender holds at least the receiver's log writes. Otherwise the receiver's cells would be ahead of the slot at
-//!   which it resumes.
+//! - The donor has all of the log's writes that the receiver has. Otherwise the receiver would resume at a slot whose
+//!   writes it has already.
 //! - A following voter ignores the log's writes and dots in gossip.
 
 use std::time::Duration;
@@ -39,7 +45,7 @@ use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::message::RoundId;
 use crate::protocol::wire::strong_message::Install;
 
-/// The most bytes of cells in a state transfer. Gossip rounds close a larger gap first.
+/// The most bytes of cells in a state transfer. If the voter lacks more, gossip rounds must bring those first.
 const INSTALL_BYTES_MAX: usize = 4 << 20;
 
 /// How long a voter waits for a state transfer before it tries its own state.
@@ -50,7 +56,7 @@ const STATE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum Installed {
     /// This voter follows the log again.
     Resumed,
-    /// The two voters hold different cells under the same dots.
+    /// This voter and the donor have the same dots, but different data.
     Diverged,
     /// Some of the log's cells are still missing, or the library has rejected the state.
     Refused,
@@ -86,9 +92,11 @@ impl Log {
         output.emit_strong(StrongEvent::Lagging);
     }
 
-    /// Removes the writes that this replica must not accept by gossip, and returns their dots. A following voter
-    /// accepts the log's writes and late writes only from the log. If the strong epoch began below wire level 24, late
-    /// writes cannot merge, and no member accepts them during that epoch.
+    /// Removes the writes that this replica must not accept by gossip, and returns their dots.
+    /// - A following voter refuses the log's own writes, and in strong mode also late writes. It gets both from the
+    ///   log, so that its cells always match the slots that it has applied.
+    /// - If the strong epoch began below wire level 24, late writes cannot merge at all. Every member refuses them
+    ///   during that epoch.
     pub(crate) fn filter_gossiped_writes(
         hard_state: &HardState,
         writes: &mut Vec<Write>,
@@ -113,9 +121,12 @@ impl Log {
         refused
     }
 
-    /// If this voter follows the log, and a peer's vector has dots of the log that it has yet to apply, returns all of
-    /// the log's dots up to the peer's last. Otherwise the result is empty. The caller must not merge the peer's vector
-    /// until the log has brought these dots.
+    /// Returns the dots that this replica must get from the log, before it may merge the vector (`theirs`) that ends a
+    /// peer's delta.
+    ///
+    /// Suppose that this voter follows the log and has applied its dots up to 7, while the peer has them up to 9.
+    /// Merging the peer's vector would mark 8 and 9 as present, although this voter has refused their cells. So the
+    /// result is the log's dots 1 to 9. It is empty if this replica does not follow the log, or the peer is not ahead.
     pub(crate) fn log_dots_to_await(
         state: &Replicated,
         hard_state: &HardState,
@@ -143,8 +154,10 @@ impl Log {
         now: Time,
         output: &mut Output,
     ) -> bool {
+        // `left_out` means that this node missed a switch to strong mode, and must resync.
         let needs_resync = hard_state.left_out || !state.may(Duty::Consensus);
-        // A removed voter must not resume. It gets no more slots, and would wrongly consider itself current.
+        // A voter that was removed from the voter set must not resume. It gets no more slots, and would wrongly
+        // consider itself up to date.
         let is_voter_in = hard_state.is_voter_in(&hard_state.ledger);
         let matches_ledger_slot =
             !hard_state.following && self.matches_ledger_slot(state, hard_state);
@@ -166,7 +179,8 @@ impl Log {
             self.follow_again(state, hard_state, output);
             return true;
         }
-        // This node must accept the donor's writes, and the donor must be willing to send its data.
+        // This node must accept the donor's writes. And the donor must not withhold its data, as it does while it waits
+        // for a full copy or has late writes.
         let voters = hard_state.ledger.voter_set.values().copied();
         let donors: Vec<_> = voters
             .filter(|node| *node != state.config().node)
@@ -189,8 +203,9 @@ impl Log {
         if !gossip.is_receiving_from(donor) {
             gossip.open_round(state, now, donor, output);
         }
-        // Let gossip rounds fetch the missing cells first, or they would be sent twice. The request waits while they
-        // make progress, and for the first half of the timeout, unless nothing is missing.
+        // A gossip round with the donor fetches the missing cells, and a state transfer would send them a second time.
+        // So while cells are missing, delay the request: for the first half of the timeout, and for as long as a delta
+        // is arriving.
         let is_fetching = gossip.progress().is_some() || now.since(lags_since) < timeout / 2;
         if !is_fetching || gossip.missing_dots(state) == 0 {
             let held = Digest(state.vector().to_send());
@@ -199,7 +214,8 @@ impl Log {
         false
     }
 
-    /// Whether the cells exactly match the log at the ledger's slot, and no later slot has been missed.
+    /// Whether this voter could resume from its own state. It must have exactly the writes of the slots that its ledger
+    /// counts as applied, and must still be able to get the next slot.
     fn matches_ledger_slot(&self, state: &Replicated, hard_state: &HardState) -> bool {
         let Ledger { opened: strong_epoch, slot, .. } = &hard_state.ledger;
         let holds_exactly_the_logs_writes = strong_epoch.as_ref().is_none_or(|strong_epoch| {
@@ -213,16 +229,16 @@ impl Log {
                 && last == strong_epoch.count
                 && state.vector().covers_across_folds(&strong_epoch.base.0)
         });
-        // A new voter gets its ledger from a handshake, before its library knows the current voters. Until then the
-        // library may ignore their messages. So the voter resumes only if the library already counts it as a voter
-        // (`is_needed`), or has delivered all slots up to the ledger's.
+        // A new voter gets its ledger from a handshake, before its library knows the current voters. Until the library
+        // does, it may ignore their messages, and the voter would get no further slots. So the voter resumes only if
+        // the library already counts it as a voter (`is_needed`), or has delivered all slots up to the ledger's.
         let is_library_current =
             self.group().is_some_and(|group| group.is_needed() || group.slots_delivered() >= *slot);
         holds_exactly_the_logs_writes && is_library_current && self.can_resume_at(*slot)
     }
 
-    /// Whether this voter can still get the entries of `slot`: they are buffered, or the library has yet to deliver
-    /// them.
+    /// Whether this voter can still get the entries of `slot`: they are buffered in `pending`, or the library has yet
+    /// to deliver them.
     fn can_resume_at(&self, slot: u64) -> bool {
         let slots_delivered = self.group().map(|group| group.slots_delivered());
         let next = self.pending.first_from(slot);
@@ -243,7 +259,8 @@ impl Log {
         output.emit_strong(StrongEvent::CaughtUp { slot });
     }
 
-    /// Answers a request for a state transfer, if this voter is up to date and the missing cells fit into one message.
+    /// At the donor: answers a `Catch` with an `Install`. It sends nothing unless this voter follows the log, has
+    /// applied all slots that the library has delivered, and the cells that the requester lacks fit into one message.
     pub(crate) fn receive_state_request(
         &mut self,
         state: &mut Replicated,
@@ -290,8 +307,8 @@ impl Log {
                 captured: Some(captured),
             }),
         };
-        // `captured` has the sender's vector, and only a delta's last chunk has it. If the gap needs several chunks,
-        // send nothing: gossip rounds narrow it first.
+        // Only a delta's last chunk has `captured`, the donor's version vector. Without it, the missing cells need
+        // several chunks. Send nothing then: gossip rounds must bring most of them first.
         let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
         let fingerprint =
             self.applied_state(state, hard_state).map(|(_, _, fingerprint)| fingerprint);
@@ -299,7 +316,7 @@ impl Log {
         self.send_message(state, peer, StrongMessage::Install(Box::new(install)), output);
     }
 
-    /// Whether this voter needs a state transfer, and can resume from the one whose sender has this `epoch`, `ledger`
+    /// Whether this voter needs a state transfer, and can resume from the one whose donor has this `epoch`, `ledger`
     /// and version vector (`theirs`).
     pub(crate) fn accepts_install(
         &self,
@@ -326,14 +343,15 @@ impl Log {
                 .origin(strong_epoch.origin)
                 .is_some_and(|dots| dots.last() > strong_epoch.count)
         });
-        // Gossip may have brought late writes of a later slot. With them this voter would differ from the sender.
+        // Gossip may already have brought this voter late writes that the donor's log merges only in a later slot. This
+        // voter's data would then differ from the donor's at the same slot.
         let extra_dots = state.vector().without(theirs);
         let has_extra_writes = hard_state.is_strong_mode()
             && state.store().cells_among(&extra_dots).any(|(_, cell)| !cell.key.is_reserved());
         !is_ahead_of_sender && !has_extra_writes && self.can_resume_at(ledger.slot)
     }
 
-    /// Adopts another voter's ledger and consensus state, once its cells have been merged.
+    /// Adopts the donor's ledger and consensus state. The caller must have merged the donor's cells.
     pub(crate) fn install(
         &mut self,
         state: &Replicated,
@@ -363,7 +381,7 @@ impl Log {
         Installed::Resumed
     }
 
-    /// Begins the epoch that the ledger names in the replica's state, and emits the event for it.
+    /// Moves the replica into the epoch that the ledger names, and emits the event for it.
     pub(crate) fn enter_epoch(
         &mut self,
         state: &mut Replicated,

@@ -54,29 +54,33 @@ impl Log {
         } else {
             timing
         });
-        // This voter can do nothing about a slot until its entries have arrived, so its timers pause meanwhile.
+        // A slot's large entries are still being received. This voter can do nothing about the slot until they have
+        // arrived, so its timers pause meanwhile.
         if transfers.is_receiving(&[Kind::Log], now) {
             group.pause_until(now + POLL_INTERVAL);
         }
     }
 
-    /// The most small entries that this voter may have undecided, or `None` if its log is not pipelined.
+    /// Returns how many small entries of this voter may be undecided at once, or `None` if its log is not *pipelined*,
+    /// that is, decides only one slot at a time.
     ///
-    /// Whether it is pipelined was fixed when the voter started, but the depth follows the present links. If they only
-    /// seemed slow at the start, the depth is 1, so that writes are still batched.
+    /// A voter chooses pipelining when it starts, if its links are slow, and cannot change that later. The depth
+    /// follows the present links. If they only seemed slow at the start, the depth is 1, so that writes still gather
+    /// into batches while the one entry is undecided.
     pub(crate) fn pipeline_depth(&self, peers: &Peers, hard_state: &HardState) -> Option<usize> {
         let is_pipelined = self.group()?.is_pipelined();
         is_pipelined.then(|| Self::link_timing(peers, hard_state).entries_in_flight() as usize)
     }
 
-    /// Proposes the backups' entries that have waited until the primary's last slots were decided. Returns whether
-    /// there were any.
+    /// A pipelined primary starts slots in groups, called *waves*, and delays the entries that backups forward during a
+    /// wave. If the last wave is decided, this passes those entries to the library. Returns whether there were any.
     pub(crate) fn start_wave(&mut self, now: Time) -> bool {
         self.role.group_mut().is_some_and(|group| group.start_wave(now))
     }
 
-    /// In strong mode, at a member that does not follow the log, makes the next poll sync the records in `output`. The
-    /// log's writes reach such a member by gossip, and this makes them durable as quickly as at a following voter.
+    /// In strong mode, a member that does not follow the log gets the log's writes by gossip. If `output` appends such
+    /// writes without a sync, this makes the log's next *poll*, its periodic check for pending work, request one. They
+    /// then become durable as quickly as at a voter that follows the log.
     pub(crate) fn on_gossiped_writes(&mut self, hard_state: &HardState, output: &Output) {
         let is_unsynced = !output.append.records.is_empty() && !output.append.urgent;
         self.syncs.needs_sync |=
@@ -87,7 +91,8 @@ impl Log {
     pub(crate) fn request_sync(&mut self, state: &mut Replicated, output: &mut Output) {
         if std::mem::take(&mut self.syncs.needs_sync) {
             output.append.urgent = true;
-            // The shard's caller skips an output without records, unless the output has a sync token.
+            // `output` may have no records of its own. The shard's caller would then skip the journal, unless the
+            // output has a sync token.
             state.request_sync_token(output);
         }
     }
@@ -108,7 +113,8 @@ impl Log {
         self.retime(state, peers, hard_state, now);
         if let Some(group) = self.role.group_mut().filter(|group| is_due(group)) {
             group.wake(now);
-            // This voter may be about to propose by itself, and its messages would wait for any unsynced records.
+            // The timer may make this voter propose by itself. The library sends nothing until the voter's earlier
+            // records are durable, so request their sync now.
             self.request_sync(state, output);
         }
     }
@@ -122,8 +128,8 @@ impl Log {
         outputs
     }
 
-    /// Appends consensus records to the journal. Without a journal they count as durable at once, and the result has
-    /// the actions that waited for them.
+    /// Appends consensus records to the journal, and returns no actions. A node without a journal treats the records as
+    /// durable at once, and returns the library's actions that waited for them.
     pub(crate) fn persist(
         &mut self,
         state: &mut Replicated,
@@ -139,8 +145,9 @@ impl Log {
         if state.has_injected_bug(InjectedBug::SyncsLate) {
             return self.report_durable(now, number);
         }
-        // A decision does not force a sync. But `quorumor recover` keeps only synced decisions, so the next poll
-        // requests one at the latest.
+        // Records that only note decided slots need no immediate sync. They must not stay unsynced for long, though,
+        // because `quorumor recover` keeps only the decisions that were synced. So `needs_sync` makes the next poll
+        // request a sync, unless one happens earlier.
         output.append.urgent |= needs_sync_now;
         self.syncs.needs_sync = !output.append.urgent;
         let token = state.request_sync_token(output);
@@ -176,7 +183,8 @@ impl Log {
         last_durable_record.map(|number| self.report_durable(now, number)).unwrap_or_default()
     }
 
-    /// Whether this voter is the primary, and a decided change of the voters waits for enough slots to pass.
+    /// Whether this voter is the primary, and a change of the voters is decided but not yet in effect. It takes effect
+    /// only some slots later, which the primary has to fill.
     pub(crate) fn awaits_reconfiguration(&self, hard_state: &HardState) -> bool {
         let is_changing =
             |group: &Group| group.configurations(hard_state.ledger.slot).nth(1).is_some();

@@ -20,7 +20,7 @@ impl Log {
 
     /// Stops this shard until the next start, and tells the operator the `cause`.
     pub(super) fn halt(&mut self, state: &mut Replicated, cause: &str) {
-        // Keep the consensus records, because later snapshots must still contain them.
+        // Keep this voter's consensus records, because later snapshots must still contain them.
         let (number, records) = self.role.records();
         let records = (number, records.to_vec());
         let reason = format!(

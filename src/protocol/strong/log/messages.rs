@@ -1,8 +1,14 @@
 //! Messages of the log: sending them, now or after a sync, and checking those that arrive.
 //!
-//! Voters exchange `StrongMessage::Core` envelopes. Each names the receiving voter (`to`), the sending voter with the
-//! number of its last durable record (`from`), and how many slots the sender has `applied`. Its payload is a message of
-//! the consensus library, a *side message* of this crate, such as a clock probe, or a *bundle* of several.
+//! Voters exchange `StrongMessage::Core` messages. Each names the receiving voter (`to`), the sending voter with the
+//! number of its last durable record (`from`), and how many slots the sender has `applied`. Its payload is one of:
+//! - a message of the consensus library;
+//! - a *side message*, which is this crate's own. An example is a *clock probe*, which asks another voter for its wall
+//!   clock or answers that question;
+//! - a *bundle* of several of these.
+//!
+//! To save packets, two kinds of message may be delayed and then sent with the next message to the same member: clock
+//! probes, and the primary's announcements that a slot is decided (*decisions*; see `batching`).
 
 use bytes::Bytes;
 
@@ -33,8 +39,9 @@ impl Log {
         output: &mut Output,
     ) {
         let probes = self.take_probes(state, to, &strong_message);
-        // Bundles exist from wire level 26. Clock probes are delayed only from level 29, so a delayed probe also shows
-        // that the peer can read a bundle.
+        // Bundle only if the peer can read bundles, which exist from wire level 26. That is known if a clock probe was
+        // delayed, because that happens only from level 29. Otherwise only a pipelined log bundles: it has several
+        // slots in flight, and so sends many short messages at once.
         let may_bundle = probes.iter().any(Option::is_some)
             || state.level().get() >= LEVEL_26 && self.group().is_some_and(Group::is_pipelined);
         let delayed = probes.into_iter().flatten().chain(self.batching.take_decisions(to));
@@ -53,8 +60,8 @@ impl Log {
         }
     }
 
-    /// If `next` is a `Core` message, takes the clock probes that have waited to travel with one. Each gets a copy of
-    /// the envelope of `next`.
+    /// If `next` is a `Core` message, takes the clock probes that were delayed for `node`: at most a request and a
+    /// reply. Each is returned as a `Core` message with the same `to`, `from` and `applied` as `next`.
     fn take_probes(
         &mut self,
         state: &Replicated,
@@ -145,7 +152,8 @@ impl Log {
     ) {
         let purpose = Purpose::of(&bytes);
         self.batching.on_message(now, peer, purpose);
-        // A slow request means that its sender proposes without the primary.
+        // The sender of a slow-path request proposes without the primary. If its id is lower than ours, leave it to the
+        // sender to replace the primary (see `takeover`), so that the two of us do not contest every slot.
         let has_lower_id = || hard_state.ledger.voter_of(peer).is_some_and(|sender| sender < to);
         if matches!(purpose, Purpose::SlowRequest(_)) && has_lower_id() {
             self.defer_takeover(now);
@@ -159,10 +167,12 @@ impl Log {
             })
         };
         match self.role.group_mut() {
-            // This voter can store no more records, so it drops the message as the network might. The others wait for
-            // this voter or continue without it.
+            // A voter that does not follow the log cannot truncate its consensus records, and this one has reached
+            // their size limit. It drops the message as the network might. The others wait for this voter or continue
+            // without it.
             Some(_) if is_overfull => {}
-            // Drop a former voter's entries. They may include a reconfiguration, which would restore the old voters.
+            // Drop the entries that a former voter forwards. One may be a delayed reconfiguration, which would restore
+            // the old voters.
             Some(group) if purpose == Purpose::Forward && is_from_former_voter(group) => {}
             Some(group) if group.voter() == to => group.receive(now, bytes),
             _ => {}
@@ -181,7 +191,8 @@ impl Log {
         self.send_due_messages(state, now, output);
     }
 
-    /// Sends a message of the library to a voter. Batching may delay it, and a redundant request for slots is dropped.
+    /// Sends a message of the library to a voter. A request to record a slot, or a decision, may be delayed (see
+    /// `batching`). A request for missed slots is dropped if it is redundant.
     pub(crate) fn send(
         &mut self,
         state: &mut Replicated,
@@ -193,14 +204,15 @@ impl Log {
         let Some(node) = hard_state.node_of(to) else { return };
         let Some(from) = self.sender_info(node) else { return };
         let purpose = Purpose::of(&bytes);
-        // Drop the request if the slots are already arriving, or they would be sent twice.
+        // Do not ask for missed slots while they are already arriving or were requested, or they would be sent twice.
         if purpose == Purpose::CatchUp
             && (state.transfers().is_receiving(&[Kind::Log], now)
                 || !self.admit_catch_up_request(hard_state, now, node, &bytes))
         {
             return;
         }
-        // This voter proposes by itself. Note how long the primary takes to answer, to detect that it is silent.
+        // This voter has stopped waiting for the primary, and proposes by itself. If this request goes to the primary,
+        // remember when it was sent, so that `takeover` can detect that the primary does not answer.
         if let Purpose::SlowRequest(slot) = purpose
             && let Some(voting) = self.role.voting_mut()
         {
@@ -249,7 +261,8 @@ impl Log {
         }
     }
 
-    /// Replies to a read query with this voter's *mark*: one past the highest slot that it has recorded.
+    /// Answers a peer that asks how long the log is before it serves a read. The answer is this voter's *mark*: one
+    /// past the highest slot that it has recorded. `number` identifies the query.
     pub(crate) fn send_mark(
         &mut self,
         state: &mut Replicated,

@@ -3,11 +3,14 @@
 //! [`Log`] owns the consensus library's replica, a `Group`, and decides what each entry does. `strong::applier` merges
 //! the resulting writes. A voter *follows* the log while it applies each decided slot.
 //!
-//! There are two voter sets. The ledger's changes when an entry adds or removes a voter. The library's, called a
-//! *configuration*, catches up with it some slots later. The library's *records* are its durable state, and are
-//! numbered.
+//! The voters are listed in two places. The ledger's *voter set* changes as soon as an entry adds or removes a voter.
+//! The library's own list, its *configuration*, gets the same change some slots later.
 //!
-//! `Log` also keeps the *poll* timer, which drives strong mode's retries and timeouts outside the library.
+//! The library stores its durable state as consensus *records*. They are numbered, so that peers can notice if a voter
+//! has lost some (`restart`).
+//!
+//! `Log` also keeps the timer for *polls*, the periodic checks in which strong mode handles its retries and timeouts
+//! outside the library.
 //!
 //! - `role`, `restart`, `halt`: whether this member votes.
 //! - `driving`, `recording`, `tail`: timers, syncs and truncation.
@@ -85,16 +88,18 @@ pub(crate) struct Log {
     syncs: Syncs,
     pending: PendingSlots,
     current_slot: CurrentSlot,
-    /// When the log's tail becomes due for truncation because of its age.
+    /// When the log's tail, the consensus records kept since the last truncation, becomes old enough to be truncated.
     tail_aged_at: Option<Time>,
     /// The outcomes of other voters' entries, in case their proposers ask for them.
     pub(super) outcomes: OutcomeCache,
     pub(super) time: Timekeeper,
     batching: Batching,
 
-    /// The number of voters that gives each write as many copies as a data shard promises. 0 for any other shard.
+    /// In a data shard of a partitioned cluster, the fewest voters whose majority gives each write the promised number
+    /// of copies. 0 in any other shard.
     voters_min: usize,
-    /// Clients wait while there are fewer voters than this. It is at most `voters_min`; see `require_voters`.
+    /// Clients wait while the shard has fewer voters than this. It lags behind `voters_min` when that rises; see
+    /// `require_voters`.
     voters_to_serve: usize,
 }
 
@@ -113,14 +118,17 @@ impl Log {
         self.role.records().0
     }
 
-    /// Returns the highest number of this voter's records that `peer` should have seen. If the peer's handshake names a
-    /// higher one, this voter has lost records. Call it for each handshake.
+    /// Returns the number of this voter's last record, to compare with the number that the handshake of `peer` reports
+    /// for this voter. If the peer's number is higher, this voter has lost records. For a peer's first handshake after
+    /// a restart, it returns the number at the restart, because later records would hide a loss. Call it for each
+    /// handshake.
     pub(crate) fn last_record_known_to(&mut self, peer: NodeId) -> u64 {
         self.restart_check.take_unchecked_record(peer).unwrap_or_else(|| self.last_record())
     }
 
-    /// Returns this voter's id and last durable record number, for a message to `to`. After a restart, until that
-    /// peer's handshake arrives, it returns the number from the restart instead (see `restart`).
+    /// Returns this voter's id and the number of its last durable record, which a message to `to` reports. After a
+    /// restart it keeps reporting the number at the restart, until that peer's handshake has been checked (see
+    /// `restart`).
     pub(crate) fn sender_info(&self, to: NodeId) -> Option<(Voter, u64)> {
         let group = self.group()?;
         let record = self.restart_check.unchecked_record(to).unwrap_or_else(|| group.durable());
@@ -145,8 +153,9 @@ impl Log {
         self.group().is_some_and(votes) && hard_state.is_voter_in(&hard_state.ledger)
     }
 
-    /// The nodes of the ledger's voter set, and then of each of the library's configurations whose nodes are all known.
-    /// They can differ during a reconfiguration.
+    /// Returns the nodes of each list of voters: first the ledger's voter set, and then the library's current and
+    /// upcoming configurations. They can differ during a reconfiguration. A configuration is skipped if the node of one
+    /// of its voters is unknown.
     pub(crate) fn voter_sets(&self, hard_state: &HardState) -> impl Iterator<Item = Vec<NodeId>> {
         let configurations =
             self.group().into_iter().flat_map(|group| group.configurations(hard_state.ledger.slot));
@@ -155,8 +164,8 @@ impl Log {
         [hard_state.ledger.voter_set.values().copied().collect()].into_iter().chain(library_sets)
     }
 
-    /// Whether this node has links to a majority of the voters. Always false if it is superseded, or is a sole voter
-    /// that has lost its vote.
+    /// Whether this node has links to a majority of the voters. Always false if the cluster was recovered without this
+    /// node (`is_superseded`), or if it was the only voter and can no longer vote.
     pub(crate) fn has_quorum(
         &self,
         state: &Replicated,
@@ -181,8 +190,8 @@ impl Log {
 
     /// Sets how many voters a data shard needs.
     ///
-    /// That number rises when a node joins, and the shard must not stop serving for that. So in a running shard,
-    /// `voters_to_serve` rises only as the voters are really added.
+    /// That number may rise when a node joins the cluster. A shard that is already serving in strong mode must not stop
+    /// until it has the additional voter. So there `voters_to_serve` rises only as the voters are really added.
     pub(crate) fn require_voters(&mut self, hard_state: &HardState, voters_min: usize) {
         // A removed voter leaves the ledger before it leaves the library's configuration, so take the smaller set.
         let present = self
@@ -196,21 +205,23 @@ impl Log {
         self.voters_min = voters_min;
     }
 
-    /// The number of voters for a cluster of `members`, at most `wanted`. It is rounded down to an odd number, because
-    /// an even one tolerates no more failures. But an even number has a larger majority, and so makes one more copy of
-    /// each write. It is therefore kept if it is the number that a data shard needs, `voters_min`.
+    /// Returns how many of `members` should vote, at most `wanted`.
+    ///
+    /// The number is rounded down to an odd one, because 4 voters tolerate no more failures than 3. The exception is
+    /// `voters_min`, which a data shard needs for its copies: with 2 voters each write is stored twice, and with 1 only
+    /// once.
     pub(crate) fn voters_among(&self, wanted: usize, members: usize) -> usize {
         let count = wanted.min(members).clamp(1, VOTERS_MAX);
         let rounded_down_to_odd = (count - 1) | 1;
         if count == self.voters_min { count } else { rounded_down_to_odd }
     }
 
-    /// The size of the smallest voter set that has slots to decide.
+    /// The size of the smallest of the library's current and upcoming configurations, if this member votes.
     fn fewest_voters(&self, hard_state: &HardState) -> Option<usize> {
         self.group()?.configurations(hard_state.ledger.slot).map(<[_]>::len).min()
     }
 
-    /// Whether a data shard must hold requests, because a write would get too few copies.
+    /// Whether a data shard must delay requests, because a write would get too few copies.
     pub(crate) fn lacks_voters(&self, hard_state: &HardState) -> bool {
         self.voters_to_serve > 1
             && self.fewest_voters(hard_state).is_some_and(|it| it < self.voters_to_serve)
@@ -264,7 +275,7 @@ impl Log {
         output.emit_strong(why);
     }
 
-    /// Forgets the other voters and all messages for them, as a recovery replaces the group.
+    /// Forgets the other voters and all messages for them, when a quorum-loss recovery replaces the voters.
     pub(crate) fn reset(&mut self) {
         self.progress.forget_voters();
         self.replay = None;
@@ -273,8 +284,8 @@ impl Log {
         self.batching = Default::default();
     }
 
-    /// Whether this voter refuses the log's writes from gossip. Unlike `follows`, this also holds while a restarted
-    /// voter waits to vote again.
+    /// Whether this voter gets the log's writes only by applying slots, and refuses them when gossip brings them.
+    /// Unlike `follows`, this is also true while a restarted voter waits to vote again.
     fn takes_writes_from_log_only(hard_state: &HardState) -> bool {
         hard_state.voter.is_some() && hard_state.following
     }
@@ -333,7 +344,8 @@ impl Log {
         }
         let mut seed = [0; 32];
         state.rng().fill(&mut seed);
-        // The library's priorities must be unpredictable, and the shard's generator is not. So mix in the secret.
+        // The library draws its proposals' priorities from this seed, and they must be unpredictable. The shard's
+        // generator is deterministic, so mix in the secret.
         seed.iter_mut().zip(entropy).for_each(|(byte, secret)| *byte ^= secret);
         match Group::new(
             initial_config,
@@ -357,7 +369,7 @@ impl Log {
         peers.receivers().filter(|peer| !votes(peer)).collect()
     }
 
-    /// Whether anything in the log needs polling.
+    /// Whether the log has unfinished work or a running timeout, and so needs another poll.
     pub(crate) fn needs_poll(&self, state: &Replicated, hard_state: &HardState) -> bool {
         let is_lagging_or_switching =
             !hard_state.following || hard_state.ledger.phase != Phase::Settled;

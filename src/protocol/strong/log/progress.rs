@@ -4,9 +4,14 @@
 //! peers, which non-voters use for their status. A voter that does not *follow* the log applies no slots, and reports
 //! 0.
 //!
-//! The reports have two more uses. A voter that missed the last slots would not learn them until the next write, so it
-//! proposes an empty entry when it sees that others are ahead. And a gossip round sends no delta to a following voter
-//! that lacks only the log's writes, because that voter would discard it.
+//! A report also has the sender's *last record number*: the number of the last record that its consensus library has
+//! made durable. Peers repeat that number in their handshakes, so that a voter notices if it has lost records.
+//!
+//! The reports have two more uses:
+//! - A voter that missed the last slots would not learn them until the next write. So when it sees that others are
+//!   ahead, it proposes an empty entry, and the replies bring the missing slots.
+//! - A voter that follows the log discards the log's writes if they come by gossip. So if it lacks only those, a gossip
+//!   round sends it a progress report instead of a delta.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,8 +33,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a lagging voter waits without progress before it proposes an empty entry.
 const STUCK_MAX: Duration = Duration::from_millis(100);
 
-/// How long gossip rounds skip the deltas for a lagging voter that has stopped reporting. After that they send them,
-/// because the voter may have stopped following unnoticed.
+/// For how long gossip rounds send a lagging voter no deltas if it sends no further report. After that they send deltas
+/// again, because the voter may have stopped following the log without this node noticing.
 const DELTA_SKIP_MAX: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// The most voters whose reports are kept: far more than any voter set has.
@@ -42,15 +47,16 @@ pub(super) struct Progress {
     latest_epoch: Option<(Epoch, NodeId)>,
     /// Each voter's last record number and count of applied slots.
     pub(super) reported: BTreeMap<Voter, (u64, u64)>,
-    /// The voters that followed the log at their last report. Each maps to the time at which a gossip round first
-    /// skipped a delta for it after that report.
+    /// The voters that followed the log at their last report. The time is when a gossip round first skipped a delta for
+    /// that voter since its report, or `None` if no round has.
     followers: BTreeMap<Voter, Option<Time>>,
     /// The count of applied slots that this voter last reported, and when.
     pub(super) last_sent: (u64, Option<Time>),
     pub(super) primary: Option<Voter>,
-    /// The most slots that another voter is known to have applied, or has recorded according to a read query.
+    /// The furthest that another voter is known to be in the log: the number of slots that it has applied or, according
+    /// to its reply to a read query, has voted in.
     pub(super) peer_slots_max: u64,
-    /// The slot at which this voter lags behind the others, and since when.
+    /// While this voter is behind the others: the slot that it is waiting for, and since when.
     stuck: Option<(u64, Time)>,
 }
 
@@ -98,14 +104,14 @@ impl Log {
         self.progress.latest_epoch.get_or_insert((epoch, peer));
     }
 
-    /// Whether this voter is replaying an epoch that a linked peer has left.
+    /// Whether this voter follows the log, but is so far behind that a linked peer is already in a later epoch.
     pub(crate) fn is_in_past_epoch(&self, peers: &Peers, hard_state: &HardState) -> bool {
         let is_later =
             |(epoch, peer)| epoch > hard_state.ledger.epoch && peers.live(peer).is_some();
         hard_state.following && self.progress.latest_epoch.is_some_and(is_later)
     }
 
-    /// Records that another voter has applied or recorded `slots` slots. Ignored unless this voter follows the log.
+    /// Records that another voter has applied, or voted in, `slots` slots. Ignored unless this voter follows the log.
     pub(crate) fn record_peer_slots(&mut self, hard_state: &HardState, slots: u64) {
         if self.follows(hard_state) {
             self.progress.peer_slots_max = self.progress.peer_slots_max.max(slots);
@@ -121,7 +127,8 @@ impl Log {
         applied: u64,
     ) {
         if let Some(voting) = self.role.voting_mut() {
-            // The primary is not silent if this report is its own.
+            // If this report is from the primary that has left a request unanswered, that primary is alive and need not
+            // be replaced (see `takeover`).
             voting.unanswered.take_if(|request| request.primary == voter);
         }
         let reported = &mut self.progress.reported;
@@ -135,7 +142,8 @@ impl Log {
             *known_applied = applied.max(*known_applied);
         }
         let followers = &mut self.progress.followers;
-        // A voter that does not follow reports 0. When a follower is added, former voters are dropped.
+        // A voter that does not follow the log reports 0. Whenever the map gains a voter, drop the former voters from
+        // it, which bounds its size.
         if applied == 0 {
             followers.remove(&voter);
         } else if followers.insert(voter, None).is_none() {
@@ -144,8 +152,8 @@ impl Log {
         self.record_peer_slots(hard_state, applied);
     }
 
-    /// Whether the log supplies all the writes that `peer`, whose vector is `theirs`, is missing. The peer would then
-    /// discard a delta (see [`Self::filter_gossiped_writes`]).
+    /// Whether `peer`, whose vector is `theirs`, is a voter that follows the log and lacks only the log's writes. It
+    /// will get those from the log, and would discard a delta (see [`Self::filter_gossiped_writes`]).
     pub(crate) fn supplies_all_missing_writes(
         &self,
         state: &Replicated,
@@ -166,7 +174,7 @@ impl Log {
         hard_state.is_strong_mode() && is_following && lacks_only_log_writes()
     }
 
-    /// Sends a lagging voter a progress report in place of a delta.
+    /// Sends a lagging voter a progress report instead of a delta, so that it sees that it is behind.
     pub(crate) fn report_instead_of_delta(
         &mut self,
         state: &mut Replicated,
@@ -200,9 +208,11 @@ impl Log {
         self.send_message(state, node, report, output);
     }
 
-    /// Whether this voter lags and has made no progress for a while, so that it should propose an empty entry. If so,
-    /// it also forgets that others are ahead, until their next report. `has_no_proposals` says whether this voter has
-    /// no proposal in flight.
+    /// Whether this voter should propose an empty entry, because it is behind and has applied no slot for `STUCK_MAX`.
+    /// `has_no_proposals` says whether it has no proposal in flight.
+    ///
+    /// When it returns true, it also forgets that other voters are ahead. So the next such proposal needs a new report
+    /// from them.
     pub(crate) fn is_stuck(
         &mut self,
         peers: &Peers,
@@ -246,7 +256,9 @@ impl Log {
         let slot = self.slots_applied(hard_state);
         let Some(group) = self.group() else { return };
         let (last_sent_slot, last_sent_at) = self.progress.last_sent;
-        // A joining voter repeats its report: the voter that adds it needs one, and may have restarted.
+        // A joining voter is in the ledger's voter set, but not yet in the library's. It repeats its report even
+        // without progress: the voter that will add it to the library waits for a report, and may have lost the last
+        // one in a restart.
         let is_joining =
             hard_state.is_voter_in(&hard_state.ledger) && !group.votes_on(hard_state.ledger.slot);
         let has_news = last_sent_slot != slot || is_joining;

@@ -1,11 +1,12 @@
-//! Writes the log's and the mode's state to the journal.
+//! Writes the state of the replicated log and of the mode to the journal. There are two kinds of state.
 //!
-//! Most slots record only an *applied marker*, with the log's new position. The rare slot that changes more, such as
-//! the epoch, records the whole hard state. A slot's cells and its marker become durable atomically, or a restart would
-//! apply an operation twice.
+//! **The hard state.** After most slots, only an *applied marker* is written: a small record with the log's new
+//! position. The rare slot that changes more, such as the epoch, writes the whole hard state. A slot's cells and its
+//! marker become durable atomically, or a restart would apply an operation twice.
 //!
-//! The consensus library's own records are journalled in consecutively numbered *parts*, each written by
-//! `Append::group`. A part either adds to the earlier records, or replaces all of them.
+//! **The consensus records**, in which the consensus library keeps its own durable state. They are journalled in
+//! consecutively numbered *parts* of about `PART_BYTES`, each written by `Append::group`. A part either adds to the
+//! earlier records, or replaces all of them.
 
 use bytes::Bytes;
 
@@ -18,10 +19,11 @@ use crate::protocol::wire::record::Append;
 /// The target size of a part. A single consensus record may be much larger.
 const PART_BYTES: usize = 1 << 20;
 
-/// The consensus records for a snapshot. They can be large, so their bytes are shared with the shard.
+/// The consensus records that are to go into a snapshot. They can be large, so they refer to the shard's bytes instead
+/// of copying them.
 #[derive(Debug)]
 pub struct LogRecords {
-    /// The number of the last part, or 0 if there has been none.
+    /// The number of the last part that was written to the journal, or 0 if there has been none.
     number: u64,
     records: Vec<Bytes>,
 }
@@ -33,12 +35,13 @@ impl LogRecords {
         if *number == 0 {
             return;
         }
-        // Number the parts so that the last gets `number`. A snapshot is atomic, so replay can skip the journal's parts
-        // up to that number.
+        // The journal after the snapshot may repeat some of these records. A restart skips a part whose number is not
+        // above the last one that it has read. So the snapshot's last part must get `number`: three parts with `number`
+        // 10 are numbered 8, 9 and 10. A snapshot is atomic, so a restart reads all of them or none.
         let parts = parts(records);
         let count = parts.len() as u64;
         if count > *number {
-            // There are too few numbers for these parts, so write the records as one.
+            // The first part would need a number below 1, so write all records as one part.
             let replaces_earlier = true;
             return append.group(*number, replaces_earlier, records);
         }
@@ -74,9 +77,11 @@ impl Log {
         }
     }
 
-    /// Journals consensus records atomically, as parts that end with `number`. With `replace` they are a checkpoint,
-    /// which replaces all earlier records. A checkpoint includes all open slots and may span journal frames, so without
-    /// atomicity a crash could leave it incomplete.
+    /// Journals consensus records atomically, as parts of which the last gets `last_number`.
+    ///
+    /// A *checkpoint* replaces all earlier records, when the log is truncated. It includes all slots that remain, and
+    /// so may span several frames of the journal. Without atomicity, a crash could keep its first part, which discards
+    /// the earlier records, and lose the rest.
     pub(super) fn journal_consensus_records(
         number: u64,
         replace: bool,
@@ -93,7 +98,8 @@ impl Log {
         output.append.end_unit();
     }
 
-    /// Writes the hard state to a snapshot, without orphans. Returns the current consensus records, to be added later.
+    /// Writes the hard state, but not the orphans, to a snapshot. Returns the current consensus records, which the
+    /// caller adds later with `LogRecords::export`.
     pub(crate) fn export(&self, hard_state: &HardState, append: &mut Append) -> LogRecords {
         append.hard_state(hard_state);
         let (number, records) = self.role.records();

@@ -1,9 +1,14 @@
-//! Lets a voter that is far behind fetch the missing slots only once.
+//! Keeps a voter that is far behind from downloading the same missing slots several times.
 //!
-//! The consensus library asks every voter for them, and may repeat a request as its answer arrives. Anti-entropy would
-//! fetch the same writes from each peer, although a voter takes them only from the log. So during a *replay*, which
-//! lasts a short time, only one voter is asked and no deltas are requested. The library treats the dropped requests as
-//! lost, and retries.
+//! Left alone, such a voter would get many copies:
+//!
+//! - The consensus library requests the slots from every voter, and may repeat a request just as its answer arrives.
+//! - Anti-entropy would fetch the slots' writes from each peer, in vain, because a voter that follows the log accepts
+//!   those writes only from the log.
+//!
+//! So when a handshake shows that a peer is far ahead, the voter begins a *replay*. Until it has caught up or a short
+//! deadline has passed, it sends the library's requests to only one voter, and requests no gossip deltas. The library
+//! treats the dropped requests as lost, and retries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,22 +22,23 @@ use crate::protocol::model::time::Time;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 
-/// How many slots or written cells count as far behind: twice the deepest pipeline. Cells count too, because under load
-/// a few slots can write many.
+/// A voter is far behind if it lacks this many slots, or this many of the cells that the log has written. It is twice
+/// the most slots that can be in flight at once. Cells count too, because under load a few slots can write many.
 const BEHIND_MIN: u64 = 128;
 
-/// How long a replay relies on one voter, on a LAN. After that all are asked, because that voter may have failed.
+/// How long a replay relies on one voter, on a LAN. After that all voters are asked, because that one may have failed.
 const SOURCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A fetch of many missed slots.
 #[derive(Debug)]
 pub(super) struct Replay {
-    /// The slot to reach.
+    /// The slot to reach: the position of the peer whose handshake began the replay.
     target: u64,
     deadline: Time,
-    /// The peers that are known to be far ahead.
+    /// The peers that are known to be far ahead. The first of them that the library asks becomes the replay's only
+    /// source.
     sources: BTreeSet<NodeId>,
-    /// The last request that was sent, and its receiver.
+    /// The voter that was chosen as the source, and the last request that was sent to it.
     last_request: Option<(NodeId, Bytes)>,
 }
 
@@ -47,8 +53,9 @@ impl Log {
         theirs: &Ledger,
     ) {
         let ours = &hard_state.ledger;
-        // Forget the last replay only once it is complete and has expired, so that further handshakes do not extend its
-        // deadline.
+        // Forget the last replay only once it has both reached its target and passed its deadline. Otherwise each
+        // further handshake would begin a new one with a later deadline, and this voter could go on relying on a source
+        // that has failed.
         self.replay.take_if(|it| it.target <= ours.slot && it.deadline <= now);
         let cells_written = |ledger: &Ledger| ledger.opened.as_ref().map_or(0, |it| it.count);
         let is_far = theirs.slot.saturating_sub(ours.slot) >= BEHIND_MIN
@@ -58,7 +65,7 @@ impl Log {
             && hard_state.is_strong_mode()
             && theirs.epoch == ours.epoch
         {
-            // On slow links, allow for six round trips.
+            // On slow links, extend the deadline for six round trips.
             let deadline = now + SOURCE_TIMEOUT + peers.slack.times(6, now);
             let replay = Replay {
                 target: theirs.slot,
@@ -79,8 +86,8 @@ impl Log {
         })
     }
 
-    /// Whether to send the library's request for missing slots to the node `to`. If so during a replay, that node
-    /// becomes the only one that is asked.
+    /// Whether to send the library's request for missing slots to the node `to`. The first node that gets a request
+    /// during a replay is the only one that is asked for the rest of it.
     pub(super) fn admit_catch_up_request(
         &mut self,
         hard_state: &HardState,
@@ -88,6 +95,7 @@ impl Log {
         to: NodeId,
         request: &Bytes,
     ) -> bool {
+        // A replay that has reached its target stays until its deadline, so that a repeated request is still dropped.
         let is_replay_done = !self.is_replaying(hard_state, now);
         let Some(replay) = self.replay.as_mut().filter(|replay| now < replay.deadline) else {
             return true;

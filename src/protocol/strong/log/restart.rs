@@ -1,9 +1,17 @@
 //! Keeps a restarted voter from hiding that it has lost consensus records.
 //!
-//! A voter may restart from an old copy of its data directory, and could then contradict its earlier votes. A peer's
-//! handshake has the number of this voter's last record that the peer knows of, and so reveals such a loss. A restarted
-//! voter resumes once it has the handshakes of a majority. The remaining handshakes are compared with the number at the
-//! restart, because new records would hide the loss.
+//! A voter may restart from an old copy of its data directory, and could then contradict the votes that it has lost. To
+//! detect that, a voter numbers its records. Each peer's handshake names the last number that the peer has seen from
+//! it. If that number is above the voter's own last record, the voter has lost records.
+//!
+//! A restarted voter resumes voting once it and the voters whose handshakes it has checked are a majority. It then
+//! writes new records, which could hide the loss from a handshake that arrives later. For example:
+//!
+//! 1. Voter A has written 100 records. C has seen record 100, but B only record 80.
+//! 2. A restarts from a copy with 90 records. B's handshake shows no loss, so A resumes and reaches record 110.
+//! 3. C's handshake names record 100. Compared with 110, nothing would seem lost.
+//!
+//! So A remembers the number 90 for C, and compares C's handshake with that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +23,8 @@ use crate::protocol::wire::ledger::Ledger;
 pub(super) struct RestartCheck {
     /// The voters that have sent a handshake since the start.
     handshaken: BTreeSet<NodeId>,
-    /// The voters whose handshake was missing when this one resumed voting, each with the last record at that time.
+    /// The voters whose handshake was missing when this one resumed voting. Each has the number of this voter's last
+    /// record at that time.
     unchecked: BTreeMap<NodeId, u64>,
 }
 
@@ -28,7 +37,8 @@ impl RestartCheck {
         self.handshaken.clear();
     }
 
-    /// Returns whether a voter whose records end at `last_record` may vote. If so, notes the missing handshakes.
+    /// Returns whether this voter, whose records end at `last_record`, may resume voting. If so, remembers
+    /// `last_record` for each voter whose handshake is still missing. A voter without any records may always vote.
     pub(super) fn try_resume(&mut self, ledger: &Ledger, last_record: u64) -> bool {
         let is_restart = last_record > 0;
         let voters_checked = self.handshaken.len() + 1; // This voter counts too.
@@ -41,7 +51,7 @@ impl RestartCheck {
         true
     }
 
-    /// The number of the last record at the restart, if the handshake of `peer` is still missing.
+    /// Returns the number of this voter's last record at its restart, if the handshake of `peer` is still missing.
     pub(super) fn unchecked_record(&self, peer: NodeId) -> Option<u64> {
         self.unchecked.get(&peer).copied()
     }

@@ -8,13 +8,14 @@ use crate::protocol::model::time::Time;
 use crate::protocol::strong::group::Group;
 use crate::protocol::wire::ledger::Voter;
 
-/// A member's role in the log. Each variant has the consensus records, with the number of the last one.
+/// A member's role in the log. In every role it keeps its consensus records: a voter in its `Group`, which wraps the
+/// consensus library, and the others as (number of the last record, records).
 #[derive(Debug)]
 pub(super) enum Role {
-    /// The member does not vote, or waits for handshakes before it votes again.
+    /// The member does not vote, or has restarted and waits for its peers' handshakes before it votes again.
     Idle((u64, Vec<Bytes>)),
     Voting(Box<Voting>),
-    /// The member has stopped for this reason; see `halt`.
+    /// The member refuses requests until its next start. The string tells the operator why (see `Log::halt`).
     Halted((u64, Vec<Bytes>), String),
 }
 
@@ -32,8 +33,9 @@ pub(super) struct Voting {
     pub(super) unanswered: Option<UnansweredRequest>,
 }
 
-/// The first slow-path request that this voter has sent to the primary since it last had a `Core` message or a progress
-/// report from it.
+/// A request that the primary has not answered, by which a backup detects that the primary is silent. It is the first
+/// slow-path request that the backup has sent to the primary since it last had a consensus message or a progress report
+/// from it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnansweredRequest {
     pub(super) primary: Voter,

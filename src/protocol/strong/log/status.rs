@@ -22,7 +22,8 @@ pub struct VoterStatus {
     pub node: NodeId,
     /// Whether the voter is reachable.
     pub up: bool,
-    /// Whether the voter is still joining the configuration. Only voters know this.
+    /// Whether the voter is in the ledger's voter set, but not yet in the consensus library's configuration. Only
+    /// voters know this; at other members it is `false`.
     pub joins: bool,
     /// How many slots the voter had applied at its last report.
     pub applied: Option<u64>,
@@ -31,17 +32,17 @@ pub struct VoterStatus {
 /// The status of the log and the mode at this member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StrongStatus {
-    /// How writes are ordered.
+    /// The current consistency mode.
     pub mode: Mode,
     /// The epoch.
     pub epoch: u32,
-    /// Whether this member runs, proposes, forwards or holds requests.
+    /// Whether this member executes requests on its own copy, proposes them, forwards them or makes them wait.
     pub posture: Posture,
     /// Whether a mode switch is in progress.
     pub switching: bool,
     /// The members that this one waits for in a switch, a bootstrap or a voter recovery.
     pub waiting_for: Vec<NodeId>,
-    /// Whether strong mode is pending because of a member's start-up flag.
+    /// Whether this member or a linked one was started in strong mode, and still awaits the first strong epoch.
     pub is_awaited: bool,
     /// How many more members a new cluster needs to start in strong mode.
     pub missing_to_start: usize,
@@ -59,15 +60,16 @@ pub struct StrongStatus {
     pub committed: u64,
     /// How many cells the log of the last strong epoch has written, as far as known here.
     pub written: u64,
-    /// How many of the `written` cells this member holds, up to the first that is missing.
+    /// How many of the `written` cells this member has received, up to the first that is missing.
     pub held: u64,
     /// How many orphans this member keeps.
     pub orphans: usize,
 }
 
 impl Log {
-    /// This voter's strong epoch, applied slot count and fingerprint of unexpired client data. All voters have the same
-    /// fingerprint at the same slot.
+    /// Returns the strong epoch, the number of applied slots and the fingerprint of the unexpired client data. All
+    /// voters have the same fingerprint at the same slot. Returns `None` unless this is a voter that follows the log in
+    /// strong mode.
     pub(crate) fn applied_state(
         &self,
         state: &Replicated,
@@ -79,16 +81,18 @@ impl Log {
         is_comparable.then(|| (ledger.epoch, ledger.slot, fingerprint()))
     }
 
-    /// The log's time, at a following voter in strong mode.
+    /// The log's time, which the applied entries determine. Returns `None` unless this is a voter that follows the log
+    /// in strong mode.
     pub(crate) fn wall(&self, hard_state: &HardState) -> Option<WallTime> {
         (hard_state.is_strong_mode() && self.follows(hard_state)).then_some(hard_state.ledger.wall)
     }
 
-    /// Whether `count` voters whose cells differ from this member's prove that this member is the damaged one.
+    /// Whether this member must assume that its own data is damaged, given that it differs from that of `count` voters.
     ///
-    /// A majority always suffices. A voter that awaits a state transfer cannot get one while its cells differ, so for
-    /// it all other voters suffice too. If it also has no room for more consensus records, all reachable voters
-    /// suffice.
+    /// A majority of the voters always proves that. A voter that does not follow the log needs less, because it cannot
+    /// get the state transfer that it awaits while its data differs. For it, all other voters are enough, even if they
+    /// are no majority. If it also has so many consensus records that it accepts no more (`is_overfull`), all other
+    /// voters that it can reach are enough.
     pub(crate) fn is_outvoted(
         &self,
         state: &Replicated,
@@ -150,12 +154,14 @@ impl Log {
         self.group().map_or(reported.max(hard_state.ledger.slot), Group::committed)
     }
 
-    /// How many cells the log has written, and how many of them are held here without a gap.
+    /// Returns how many cells the log of the last strong epoch has written, and how many of them this member has
+    /// received, up to the first that is missing.
     pub(crate) fn cell_counts(state: &Replicated, hard_state: &HardState) -> (u64, u64) {
         let Some(strong_epoch) = &hard_state.ledger.opened else { return (0, 0) };
         let cells = state.vector().origin(strong_epoch.origin);
         let (last, held) = cells.map_or((0, 0), |cells| (cells.last(), cells.dense()));
-        // A non-voter may receive the log's writes before a ledger that counts them, so its last dot may be higher.
+        // Each of the log's cells has one dot of the log's own origin. A non-voter may receive such cells before it
+        // gets a ledger that counts them, so its last dot may be above the ledger's count.
         (strong_epoch.count.max(last), held)
     }
 }

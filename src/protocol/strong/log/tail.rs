@@ -1,13 +1,14 @@
 //! Bounds the log's *tail*: the consensus records since the last truncation, which a voter keeps in memory.
 //!
-//! There are three thresholds:
-//! - A *long* tail is worth truncating, but the truncation waits for live voters that still lack its slots.
-//! - A *full* tail is truncated anyway, and those voters then need a state transfer.
-//! - A voter that does not *follow* the log, which means that it applies no slots, cannot truncate. Once its tail is
-//!   *overfull*, it accepts no more consensus messages.
+//! A voter that lags can catch up from another voter's tail. Once the slots that it lacks are truncated, it needs a
+//! state transfer instead. So there are three thresholds:
+//! - A *long* tail is truncated, but only once the connected voters have applied the slots that would be removed.
+//! - A *full* tail is truncated without waiting for them.
+//! - A voter that does not follow the log applies no slots, and so cannot truncate. Once its tail is *overfull*, it
+//!   drops further consensus messages.
 //!
-//! Under a memory limit the thresholds are also *shares* of that limit, and the tails of all shards of a node count
-//! together.
+//! Each threshold has a fixed size. With `--max-memory` it also has a *budget*, a fraction of that limit for the tails
+//! of all the node's shards together. A tail reaches the threshold by whichever comes first.
 
 use std::time::Duration;
 
@@ -21,28 +22,30 @@ use crate::protocol::strong::group::Group;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Voter;
 
-/// The slots of a long tail. A voter that misses more while it is down may need a state transfer.
+/// A tail is long at this many slots. A voter that misses more while it is down may need a state transfer.
 const LONG_TAIL_SLOTS: u64 = 4_096;
 
-/// The bytes of records of a long tail.
+/// A tail is also long when its records have this many bytes.
 pub(crate) const LONG_TAIL_BYTES: usize = 16 << 20;
 
-/// The slots and the bytes of a full tail.
+/// A tail is full at this many slots, or this many bytes.
 const FULL_TAIL_SLOTS: u64 = 2 * LONG_TAIL_SLOTS;
 const FULL_TAIL_BYTES: usize = 4 * LONG_TAIL_BYTES;
 
-/// The bytes of an overfull tail: twice those of a full one.
+/// A tail is overfull above this many bytes.
 pub(crate) const OVERFULL_TAIL_BYTES: usize = 2 * FULL_TAIL_BYTES;
 
-/// Under a memory limit, the bytes of all tails when they are long, and when they are full. The consensus library holds
-/// about as much again.
+/// The budgets for long and for full tails: the memory limit divided by `divisor`, but at least `bytes_min`. They count
+/// only the records. The consensus library uses about as much memory again.
 const LONG_TAIL_SHARE: Share = Share { divisor: 32, bytes_min: 1 << 20 };
 const FULL_TAIL_SHARE: Share = Share { divisor: 8, bytes_min: 4 << 20 };
 
-/// The shards of a node divide the long share, but each gets at least this much, because each truncation costs a sync.
+/// `LONG_TAIL_BUDGET` is divided evenly among the node's logs. Each gets at least this much, because each truncation
+/// costs a sync.
 const LONG_TAIL_BYTES_MIN: usize = 16 << 10;
 
-/// The full share grows to make room for this many records of the largest present size. A slot has two records.
+/// `FULL_TAIL_BUDGET` is raised to this many times the tail's largest record, so that a few large values do not make
+/// the tail full. A slot has two records.
 const KEPT_RECORDS_MIN: usize = 8;
 
 /// A tail is also long once its size has been at least [`AGED_BYTES_MIN`] for this time, so that a burst's values do
@@ -50,8 +53,8 @@ const KEPT_RECORDS_MIN: usize = 8;
 const AGE_MAX: Duration = Duration::from_secs(10);
 const AGED_BYTES_MIN: usize = 256 << 10;
 
-/// Replaces `AGED_BYTES_MIN` while a voter is down, because replaying a tail below this size is faster than a state
-/// transfer.
+/// Replaces `AGED_BYTES_MIN` while a voter is down. A smaller tail is kept for that voter, because replaying it is
+/// faster than a state transfer.
 const AGED_BYTES_MIN_FOR_ABSENT: usize = 2 << 20;
 
 impl Log {
@@ -67,6 +70,7 @@ impl Log {
         hard_state: &HardState,
         now: Time,
     ) -> bool {
+        // `pending` has decided slots that this voter has not applied yet.
         let is_up_to_date = self.follows(hard_state) && self.pending.is_empty();
         let is_large = self.tail_bytes() >= AGED_BYTES_MIN;
         self.tail_aged_at = is_large.then(|| self.tail_aged_at.unwrap_or(now + AGE_MAX));
@@ -78,6 +82,8 @@ impl Log {
             _ => usize::MAX,
         };
         let bytes_max = long_tail_bytes(state).min(bytes_max_by_age);
+        // `group` is this voter's instance of the consensus library. Every slot that it has delivered must be applied
+        // before a truncation.
         let Some(group) = self.role.group_mut() else { return false };
         if !is_up_to_date
             || !group.is_tail_at_least(LONG_TAIL_SLOTS, bytes_max)
@@ -92,8 +98,8 @@ impl Log {
         };
         let is_full = group.is_tail_at_least(FULL_TAIL_SLOTS, FULL_TAIL_BYTES)
             || full_shares_used(state, group) >= 1;
-        // A truncation writes the remaining slots to the journal again, so it also waits while the disk has a long
-        // queue.
+        // A truncation writes the remaining slots to the journal again. So unless the tail is full, it also waits while
+        // many records are still waiting for the disk.
         let disk_lags =
             || group.unsynced_bytes() >= LONG_TAIL_SHARE.of(state.config().memory_bytes_max);
         if !is_full && (voter_set.iter().any(still_needs_slots) || disk_lags()) {
@@ -104,12 +110,14 @@ impl Log {
         true
     }
 
-    /// Whether the tail is large enough to become long by its age, and is not yet that old.
+    /// Whether the tail has at least `AGED_BYTES_MIN`, but not yet for `AGE_MAX`. The log then keeps polling, so that
+    /// it truncates when that time is over.
     pub(super) fn is_aging(&self, now: Time) -> bool {
         self.tail_aged_at.is_some_and(|at| now < at)
     }
 
-    /// Whether the tail is twice as large as a full one, in bytes or by its share of the memory limit.
+    /// Whether the tail exceeds `OVERFULL_TAIL_BYTES`, or it is long and the node's tails together use twice
+    /// `FULL_TAIL_BUDGET`.
     pub(super) fn is_overfull(&self, state: &Replicated) -> bool {
         let is_beyond_share = |group: &Group| {
             group.records_bytes() >= long_tail_bytes(state) && full_shares_used(state, group) >= 2
@@ -125,7 +133,8 @@ fn long_tail_bytes(state: &Replicated) -> usize {
         .clamp(LONG_TAIL_BYTES_MIN, LONG_TAIL_BYTES)
 }
 
-/// How many whole times the node's tails fill `FULL_TAIL_SHARE`.
+/// Returns the size of all the node's tails divided by `FULL_TAIL_BUDGET`, rounded down. Without a memory limit that is
+/// 0.
 fn full_shares_used(state: &Replicated, group: &Group) -> usize {
     let share = FULL_TAIL_SHARE.of(state.config().memory_bytes_max);
     let node_bytes = group.records_bytes() + state.other_logs().bytes;

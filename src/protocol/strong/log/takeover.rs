@@ -1,8 +1,11 @@
 //! Replaces a primary that is down or silent, even if clients write too little to make the library replace it.
 //!
 //! The library demotes a primary once 8 slots were decided without it, and the demotion takes effect 64 slots later.
-//! Until then every write first waits for that primary in vain. So does a change of the voters, also in eventual mode.
-//! One backup therefore fills those slots with empty entries, a whole window at a time. That is a *takeover*.
+//! Until then every write first waits for that primary in vain, and with few writes this lasts long. A change of the
+//! voter set is delayed in the same way, even in eventual mode.
+//!
+//! So one backup uses up those slots by proposing empty entries, in as many slots at a time as the library allows. That
+//! is a *takeover*.
 
 use std::time::Duration;
 
@@ -19,7 +22,8 @@ use crate::protocol::wire::ledger::Entry;
 /// is enough for four demotions in a row.
 const SLOTS_MAX: u64 = 4 * 80;
 
-/// The pause after an attempt that found no primary, as when each voter misses a different link.
+/// The pause after an attempt has filled `SLOTS_MAX` slots and the primary must still be replaced. That can happen if
+/// each voter lacks a link to a different one.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// An attempt to replace the primary.
@@ -27,15 +31,15 @@ const RETRY_PAUSE: Duration = Duration::from_secs(30);
 pub(super) struct Takeover {
     /// The first undecided slot when the attempt began.
     first_slot: u64,
-    /// The first undecided slot when this voter last tried to start slots.
+    /// The first undecided slot when this voter last tried to propose empty entries.
     filled_at_slot: Option<u64>,
     /// The attempt fills no slot before this time.
     begins_at: Time,
 }
 
 impl Log {
-    /// Whether the primary has left this voter's request unanswered for too long. This notices a dead primary early,
-    /// because its link stays up for seconds. If it is too early to tell, schedules a poll.
+    /// Whether the primary has left this voter's request unanswered for too long. A dead primary's link stays up for
+    /// seconds, so this notices the failure sooner. If it is too early to tell, schedules a poll.
     fn is_primary_silent(&mut self, now: Time) -> bool {
         let Some(voting) = self.role.voting_mut() else { return false };
         voting.unanswered.take_if(|request| Some(request.primary) != self.progress.primary);
@@ -53,8 +57,8 @@ impl Log {
         due <= now
     }
 
-    /// Postpones this voter's takeover, because a voter with a lower id is already proposing without the primary. Two
-    /// of them would contest every slot.
+    /// Postpones this voter's takeover by restarting its wait for the primary's answer. Called when a voter with a
+    /// lower id is already proposing without the primary, because two such voters would compete for every slot.
     pub(super) fn defer_takeover(&mut self, now: Time) {
         if let Some(request) = self.role.voting_mut().and_then(|voting| voting.unanswered.as_mut())
         {
@@ -66,8 +70,10 @@ impl Log {
         self.role.voting().is_some_and(|it| it.takeover.is_some())
     }
 
-    /// Fills slots if the primary is silent, or if it is down and this is the first voter that is up. Returns whether
-    /// it proposed any entries.
+    /// Fills slots with empty entries if this voter must replace the primary. Returns whether it proposed any.
+    ///
+    /// If the primary's link is down, that is the task of the voter with the lowest id among those that are up. If the
+    /// link is up, it is the task of any voter to which the primary is silent.
     pub(crate) fn take_over(
         &mut self,
         state: &Replicated,
@@ -84,7 +90,7 @@ impl Log {
         let current_voters = configurations.next().unwrap_or_default();
         let is_voter_set_changing = configurations.next().is_some();
         drop(configurations);
-        // A voter that is still joining cannot propose, so it does not count.
+        // A joining voter is in the ledger's voter set but not yet in `current_voters`. It cannot propose, so skip it.
         let first_up = ledger
             .voter_set
             .iter()
@@ -109,14 +115,15 @@ impl Log {
         if ledger.slot >= takeover.first_slot + SLOTS_MAX {
             *takeover = Takeover { begins_at: now + RETRY_PAUSE, ..new_attempt };
         }
-        // Try at most once per position of the log.
+        // Having tried once, wait until a further slot is decided.
         if now < takeover.begins_at
             || takeover.filled_at_slot.replace(ledger.slot) == Some(ledger.slot)
         {
             return false;
         }
-        // `by` names the proposer, and must differ from this voter's incarnation. Otherwise this voter would mistake
-        // the entry for its own entry number 0, which clients may be waiting for.
+        // An entry's `by` and `number` tell its proposer which clients to answer. With this voter's real incarnation as
+        // `by`, the voter would mistake the empty entry for its own entry number 0, which clients may be waiting for.
+        // So use the bitwise complement.
         let (by, epoch, rewinds) = (!voting.incarnation, ledger.epoch, ledger.rewinds);
         let entry = Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds, header: None };
         voting.group.pad_slots(now, &entry.encode().into())

@@ -36,7 +36,8 @@ pub(crate) struct Timekeeper {
 }
 
 impl Timekeeper {
-    /// Whether a rewind may become due, or the clocks must be read again.
+    /// Whether the log must keep polling: its time is ahead of the clocks, so that a rewind may become due, or the
+    /// clocks must be read again.
     pub(super) fn needs_poll(&self) -> bool {
         self.log_time.is_ahead() || self.readings.needs_recheck()
     }
@@ -46,7 +47,8 @@ impl Timekeeper {
         self.log_time = LogTime::default();
     }
 
-    /// Takes the request and the reply that wait to travel with a consensus message to `node`.
+    /// Takes the clock request and the clock reply that are queued for `node`, to piggyback them on a consensus
+    /// message.
     pub(super) fn take_waiting_probes(
         &mut self,
         state: &Replicated,

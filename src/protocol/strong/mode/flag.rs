@@ -1,19 +1,25 @@
 //! Switches the mode when members restart with a changed `--consistency`, here called *the flag*.
 //!
-//! Each node stores the flag of its previous start. A new or different flag that names the other mode becomes a *mode
-//! request*, which the node publishes in its roster entry. When a majority of the members request a mode
-//! (`Tally::can_switch_mode`), one of them asks for the ordinary switch. A switch to strong mode leaves out the members
-//! that stay away, unless they could begin strong mode too.
+//! Each node stores the flag of its previous start. If a node starts with a new or different flag, and that flag names
+//! the mode that the cluster is not in, the node publishes a *mode request* in its roster entry. Once a majority of the
+//! members have one (`Tally::can_switch_mode`), one of them asks for an ordinary switch. A switch to strong mode leaves
+//! out the members that stay away, unless those could begin a strong mode of their own (`may_leave_out`).
 //!
-//! A flag stays in a node's command line long after it was set, and must not undo a later decision of the operator:
-//! - A mode request becomes *void* for good when the mode changes. It names the last strong epoch, so it stays void
-//!   even if the mode changes back.
-//! - `quorumor mode` with the present mode *cancels* the mode requests that its node knows of.
+//! A flag stays on a node's command line long after it was set, and must not undo a later decision of the operator. So
+//! a mode request stops being *valid*, and no longer counts towards the majority, in two cases:
+//! - The mode changes. The request records which strong epoch was the last when it was made, so it does not become
+//!   valid again if the mode changes back.
+//! - The operator runs `quorumor mode` with the present mode. That *cancels* the requests that the contacted node knows
+//!   of.
 //!
-//! A mode request that is neither void nor cancelled is *open*. Only open ones count towards the majority.
+//! `FlagChange` says how far a node has got with its flag:
+//! - `Changed`: the flag differs from that of the previous start, and the node does not know the cluster's mode yet.
+//! - `Requested`: the node has a mode request.
+//! - `Settled`: there is nothing more to do.
+//! - `Unknown`: the node has a new directory, and so no previous start to compare with (see `inherit_flag`).
 //!
-//! A node's `FlagChange` moves from `Changed` to `Requested` once the node knows the cluster's mode, and to `Settled`
-//! when there is nothing more to do. A node with a new directory begins as `Unknown`; see `inherit_flag`.
+//! A new cluster that starts in strong mode is a separate case, in the module `start`. In this file, `has_group` means
+//! that the cluster has voters, and `is_open_to` that a member is this node or exchanges writes with it.
 
 use std::time::Duration;
 
@@ -32,8 +38,8 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::switch::SwitchOrder;
 use crate::text::counted;
 
-/// How long a member must be away before a switch to strong mode that the flags request leaves it out: long enough for
-/// a restart.
+/// How long a member must be away before a switch to strong mode goes ahead without it, if the flags have requested
+/// that switch. It is long enough for a restart.
 pub(crate) const LEAVE_OUT_AFTER: Duration = Duration::from_secs(7);
 
 /// On slow links, `LEAVE_OUT_AFTER` is extended for this many round trips.
@@ -54,7 +60,8 @@ pub(crate) enum SwitchBlocker {
 
 impl Switch {
     /// Returns the mode that the flags request, and what that switch waits for. Returns `None` if no flag requests a
-    /// switch, if nothing blocks it, or if the node only waits for the first members of a new cluster (see `start`).
+    /// switch, if nothing blocks it, or if the node only waits for the first members of a new cluster (see the module
+    /// `start`).
     pub(crate) fn flag_blocker(&self, view: View<'_>) -> Option<(Mode, SwitchBlocker)> {
         let (to, members) = (other_mode(view), view.members_without(&[]));
         let awaits_first_strong = self.awaits_first_strong(view);
@@ -64,7 +71,8 @@ impl Switch {
             return None;
         }
         match self.switch_blocker(view)? {
-            // The first strong epoch needs the flag at only one member (see `start`), so no other has to restart.
+            // A cluster's first switch to strong mode needs the flag at only one member. If all members are reachable,
+            // none of them has to restart.
             SwitchBlocker::Restarts { .. }
                 if awaits_first_strong && members.iter().all(|it| view.is_open_to(*it)) =>
             {
@@ -149,7 +157,8 @@ impl Switch {
         is_switching(view, voters) || self.switch_blocker(view).is_none() || can_start_strong()
     }
 
-    /// Remembers across restarts that the cluster is not to start in strong mode.
+    /// Records durably that an operator has chosen eventual mode before the cluster's first strong epoch. An unchanged
+    /// `--consistency strong` then no longer starts strong mode.
     pub(super) fn decline_strong_start(&mut self, cx: &mut Context<'_>) {
         self.flag_switch.is_declined = true;
         update_flag(cx, |stored| stored.declined = true);
@@ -158,12 +167,14 @@ impl Switch {
     /// Whether this node can trust the mode in its ledger. The cluster may have switched while the node was off, so the
     /// node must first reach a majority.
     fn knows_mode(&self, view: View<'_>) -> bool {
-        // Either majority is enough: one of all members, or one of the members that are not resting.
+        // Either majority is enough: one of all members, or one of the members that are not resting (have not announced
+        // a clean stop).
         let gossips_with_majority = || view.tally(|node| view.is_open_to(node)).missing() == 0;
         let is_linked_to_running_majority =
             || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
         match view.members_without(&[]).len() {
-            // A lone node may have yet to meet its cluster, unless it has a log or an operator has chosen its mode.
+            // A node that knows no other member may just not have met its cluster yet. It trusts its mode only if it
+            // has voters, or if an operator has chosen eventual mode.
             1 => view.hard_state.has_group() || self.flag_switch.is_declined,
             _ => view.has_joined() && (gossips_with_majority() || is_linked_to_running_majority()),
         }
@@ -193,9 +204,11 @@ impl Switch {
         }
     }
 
-    /// Whether this node holds client requests because its flag asks for strong mode, and absent members keep that
-    /// switch from starting. They do not count as the obstacle if the switch still waits for more members to restart
-    /// with the flag, and could then leave the absent ones out.
+    /// Whether this node delays its clients' requests because its flag asks for strong mode, and absent members keep
+    /// that switch from starting. The readiness check reports this.
+    ///
+    /// The absent members are not the obstacle if the switch still waits for more members to restart with the flag, and
+    /// could then leave the absent ones out. The result is false in that case.
     pub(crate) fn is_flag_blocked(&self, view: View<'_>) -> bool {
         let mut absent = view.members_without(&[]);
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));
@@ -219,7 +232,7 @@ impl Switch {
         }
     }
 
-    /// Opens this node's mode request once the cluster's mode is known, and closes it once it is void or cancelled.
+    /// Makes this node's mode request once the cluster's mode is known, and withdraws it once it is no longer valid.
     /// Returns false if the node cannot act on its flag now.
     pub(crate) fn update_request(&mut self, cx: &mut Context<'_>) -> bool {
         if cx.view().launched().is_none()
@@ -244,8 +257,8 @@ impl Switch {
                 self.drop_flag_requests();
                 FlagChange::Settled
             }
-            // This node has a log before it knows of any member, so it has begun strong mode on its own. It replaces no
-            // member, and has no flag to inherit.
+            // This new node has voters although its roster is still empty, so it has begun strong mode on its own. It
+            // replaces no member, and so has no flag to inherit.
             (FlagChange::Unknown, _)
                 if cx.hard_state.has_group() && cx.roster.members().next().is_none() =>
             {
@@ -257,8 +270,9 @@ impl Switch {
         true
     }
 
-    /// Asks for the switch if nothing blocks it, and this node has the smallest id among the linked requesters. Members
-    /// that have been away for `LEAVE_OUT_AFTER` are left out, where that is safe.
+    /// Asks for the switch if nothing blocks it. Only one member does so: the one with the smallest id among those that
+    /// have a mode request and are linked. If absent members block the switch, it goes ahead without them once they
+    /// have been away for `LEAVE_OUT_AFTER`, provided that `may_leave_out` allows it.
     pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>) {
         self.report_ignored_flag(cx);
         let first_polled_at = *self.flag_switch.polled_since.get_or_insert(cx.now);
@@ -286,12 +300,16 @@ impl Switch {
     }
 }
 
-/// Whether the reachable members may begin strong mode without the `absent` ones. At most one side of a partition may.
+/// Whether the reachable members may begin strong mode without the `absent` ones. In a network partition each side
+/// decides this for itself. At most one may get `true`, or there would be two strong clusters.
 ///
-/// The *running majority* is a majority of the members that are not resting. At most one side has it. This side may
-/// - with the running majority, if it is the larger side or has at least `RUNNING_MIN` members;
-/// - without it, if it is the larger side and the absent members are fewer than `RUNNING_MIN`. The other side may have
-///   the running majority, but is then too small for the first rule.
+/// The *running majority* is a majority of the members that are not resting. At most one side has it.
+/// 1. A side with the running majority may begin if it is the larger side, or has at least `RUNNING_MIN` (3) members.
+/// 2. A side without it may begin if it is the larger side, and fewer than `RUNNING_MIN` members are absent. The absent
+///    side then fails rule 1, even if it has the running majority.
+///
+/// For example, 3 of 7 members may begin if the other 4 are resting. But 2 of 5 may not, even if the other 3 are
+/// resting, because those 3 could start again elsewhere and begin as the larger side.
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     let reachable = view.members_without(absent).len();
     if view.roster.is_linked_to_majority(view.state, view.gossip, &[]) {
@@ -301,16 +319,16 @@ fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     }
 }
 
-/// Returns a warning if an operator could begin strong mode on this side while the absent members do the same on
-/// theirs. There is no such risk once in strong mode, because only the side with a majority of the voters can continue
-/// the log.
+/// Returns a warning if a switch to strong mode here could split the cluster, because the unreachable members could
+/// switch on their side too. There is no such risk once in strong mode, because only the side with a majority of the
+/// voters can continue the log.
 pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
     let (reachable, absent): (Vec<_>, Vec<_>) = (view.members_without(&[]).into_iter())
         .partition(|node| view.gossip.is_linked(view.state, *node));
     let is_minority = if absent.is_empty() {
-        // All active members are here, but this side may have retired the rest of its cluster. Assume so if it is
-        // small, and the retired members with a backlog outnumber it. A larger side is assumed to have retired only
-        // short-lived members.
+        // All active members are linked, but they may be a minority that has retired the rest of its cluster. Assume so
+        // if they are fewer than `RUNNING_MIN`, and the retired members with a backlog outnumber them. With
+        // `RUNNING_MIN` or more, assume that the retired members were only short-lived ones.
         reachable.len() < RUNNING_MIN && view.roster.backlogged().len() > reachable.len()
     } else {
         !may_leave_out(view, &absent)
@@ -322,8 +340,10 @@ pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
 }
 
 /// Decides whether the flag of a node with a new directory counts as changed. Such a node has no previous start, so it
-/// compares its flag with that of its `predecessor`, the member that it replaces. With an equal flag it takes over that
-/// member's mode request. Without a predecessor, the flag counts as unchanged.
+/// compares its flag with that of its `predecessor`, the member that it replaces.
+/// - If the flags differ, the flag counts as changed.
+/// - If they are equal, the node takes over the predecessor's mode request, if there is one.
+/// - If the node has no predecessor or no flag, there is nothing to do.
 pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
     if flag_change(cx.view()) != FlagChange::Unknown {
         return;
@@ -340,14 +360,15 @@ pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
     });
 }
 
-/// Returns the flag's part of the declaration in this node's roster entry.
+/// Returns what this node publishes about its flag in its roster entry: the flag, its mode request, and the requests
+/// that were cancelled here.
 pub(crate) fn flag_declaration(view: View<'_>) -> Declaration {
     let Some(stored) = &view.hard_state.flag else { return Declaration::default() };
     let (flag, cancelled) = (stored.mode, stored.cancelled.clone());
     Declaration { flag, request: own_request(view), cancelled, ..Declaration::default() }
 }
 
-/// Whether this node holds client requests because its flag asks for strong mode.
+/// Whether this node delays its clients' requests because its flag asks for strong mode.
 pub(super) fn flag_awaits_strong(view: View<'_>) -> bool {
     flag(view) == Some(Mode::Strong)
         && flag_change(view) != FlagChange::Settled
@@ -359,8 +380,8 @@ pub(crate) fn is_flag_pending(view: View<'_>) -> bool {
     flag(view).is_some_and(|flag| has_changed_to(view, flag))
 }
 
-/// Cancels all open mode requests, because the operator has confirmed the present mode. The other members learn the
-/// cancelled ids from this node's roster entry.
+/// Cancels the mode requests that were made since the last switch, because the operator has confirmed the present mode.
+/// The other members learn the cancelled ids from this node's roster entry.
 pub(crate) fn cancel_requests(cx: &mut Context<'_>) {
     let declarations = cx.roster.actives().filter_map(|(node, _)| cx.roster.declaration(node));
     let requests =
@@ -396,18 +417,19 @@ fn other_mode(view: View<'_>) -> Mode {
     if view.hard_state.is_strong_mode() { Mode::Eventual } else { Mode::Strong }
 }
 
-/// Whether `request` was made since the mode last changed, and so is not void.
+/// Whether `request` was made since the mode last changed.
 fn is_since_last_switch(view: View<'_>, request: &ModeRequest) -> bool {
     request.to == other_mode(view) && request.after == view.last_strong_epoch()
 }
 
+/// Whether `request` still counts: the mode has not changed since it was made, and no member has cancelled it.
 fn is_open_request(view: View<'_>, request: &ModeRequest) -> bool {
     let mut declarations = view.roster.declarations();
     is_since_last_switch(view, request)
         && !declarations.any(|it| it.cancelled.contains(&request.id))
 }
 
-/// Returns the active members with an open mode request, sorted by id.
+/// Returns the active members with a valid mode request, sorted by id.
 fn requesters(view: View<'_>) -> Vec<NodeId> {
     let request = |node: NodeId| {
         if node == view.state.config().node {

@@ -1,9 +1,9 @@
 //! Takes, forwards and answers requests to switch the mode.
 //!
-//! Any member takes a request, and checks whether the switch can begin. A member that does not *follow* the log (apply
-//! its slots) then forwards the request to a voter. That voter checks again, and proposes the switch's first log entry;
-//! `switch` has the rest. A request that arrives during a switch shares its outcome if it asks for the same, and is
-//! refused otherwise.
+//! Any member accepts a request, and checks whether the switch can begin. A member that does not follow the log then
+//! forwards the request to a voter. That voter checks again, and proposes the switch's first log entry; `switch` has
+//! the rest. A request that arrives during a switch gets that switch's outcome if it asks for the same, and is refused
+//! otherwise.
 //!
 //! A request's `SwitchOrder` says what is asked for, and `Switched` is its outcome. A *group* is one log with its
 //! voters. The first switch creates it.
@@ -40,14 +40,15 @@ const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 /// full size.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a request is forwarded again after a voter answers `Underway`: about half a second in all.
+/// How often a request is forwarded again after a voter has answered `Underway`, which means that it cannot begin a
+/// switch now. The retries take about half a second in all.
 const UNDERWAY_RETRIES_MAX: u32 = 10;
 
 /// How many requests may wait at one member.
 const REQUESTS_MAX: usize = 64;
 
-/// The no-op entry of a `ModeCheck` is identified by a random number of voters, which is at least this. No real number
-/// of voters comes near it.
+/// A `ModeCheck` needs a no-op entry that its proposer can recognize. It uses an `Entry::Voters` with a random number
+/// of voters, which is at least this. No real number of voters comes near it.
 const MODE_CHECK_NUMBER_MIN: u32 = 1 << 16;
 
 /// The source of a switch request.
@@ -69,8 +70,10 @@ pub(crate) struct SwitchRequest {
     deadline: Time,
     /// The member that the request was forwarded to, and the id of that message.
     forwarded_to: Option<(NodeId, u64)>,
+    /// How often a voter has answered the forwarded request with `Underway`.
     underway_answers: u32,
-    /// Whether an entry was proposed for the request, or it shares a running switch.
+    /// Whether the request waits for the log: for an entry that was proposed for it, or for the end of a running switch
+    /// that it has joined.
     pub(super) awaits_log: bool,
     /// The outcome that a voter has reported, kept until this node enters the new epoch.
     reported: Option<Switched>,
@@ -78,8 +81,9 @@ pub(crate) struct SwitchRequest {
     mode_check: ModeCheck,
 }
 
-/// Confirms through the log that strong mode is still active, before a request for it is answered with `Already`. This
-/// member's ledger may be stale, so the member proposes a no-op entry and waits until it has applied it.
+/// The check that strong mode is still active, before a request for strong mode is answered with `Already`. The cluster
+/// may have switched to eventual mode in a slot that this member has not applied yet. So the member proposes a no-op
+/// entry and waits until it has applied it. By then it has applied all earlier slots too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum ModeCheck {
     #[default]
@@ -167,8 +171,8 @@ impl SwitchRequest {
     /// cannot.
     fn forward_to_voter(&mut self, cx: &mut Context<'_>) -> Option<Switched> {
         if cx.log.group().is_none() && cx.hard_state.is_confirmed {
-            // This node is a voter that has not started its consensus replica yet, as after a restart. The request
-            // waits until the node can handle it itself.
+            // This node is a voter itself (`is_confirmed`), but has not started its consensus replica yet, as after a
+            // restart. The request waits until the node can handle it itself.
             return None;
         }
         if matches!(self.requester, SwitchRequester::Peer(..)) {
@@ -186,8 +190,8 @@ impl SwitchRequest {
 
     /// Proposes the no-op entry of a `ModeCheck`.
     fn propose_mode_check(&mut self, cx: &mut Context<'_>) {
-        // `Entry::Voters` takes effect only if the requested number of voters is `before`. It is never that large, so
-        // this entry changes nothing.
+        // An `Entry::Voters` is a compare-and-set: it takes effect only if the ledger's target number of voters equals
+        // `before`. The target is never this large, so the entry changes nothing.
         let number = cx.state.rng().u32(MODE_CHECK_NUMBER_MIN..);
         let entry = Entry::Voters { wanted: number, before: number };
         let is_in_flight = cx.log.propose_entry(cx.now, &entry);
@@ -295,8 +299,8 @@ impl Switch {
         answer_requester(cx, request.requester, outcome);
     }
 
-    /// Answers the requests that the new epoch completes, and leaves the others to be evaluated again. If the switch
-    /// was aborted, `blockers` names the members that blocked it.
+    /// Called when a new epoch begins. Answers the requests that were waiting for it, and leaves the others to be
+    /// evaluated again. If the switch was aborted, `blockers` names the members that blocked it.
     pub(super) fn finish_requests(&mut self, cx: &mut Context<'_>, blockers: &[NodeId]) {
         let (epoch, mode) = (cx.hard_state.ledger.epoch, cx.hard_state.ledger.mode());
         let is_finished = |request: &mut SwitchRequest| match &request.reported {
@@ -315,9 +319,14 @@ impl Switch {
         self.reset_mode_checks();
     }
 
-    /// Handles a request for the mode that is already active. Unless it is a dry run, such a request confirms the mode,
-    /// so it cancels any switch that changed `--consistency` flags ask for. The outcome is `Done` rather than `Already`
-    /// if it has ended a new cluster's wait for strong mode.
+    /// Handles a request for the mode that is already active, and returns its outcome.
+    ///
+    /// With such a request the operator confirms the mode. So unless it is a dry run, it cancels any switch that
+    /// changed `--consistency` flags ask for.
+    ///
+    /// A new cluster that was started with `--consistency strong` is in eventual mode until its first switch, and its
+    /// members wait for that switch. A request for eventual mode ends that wait, so its outcome is `Done` rather than
+    /// `Already`.
     fn keep_mode(
         &mut self,
         cx: &mut Context<'_>,
@@ -379,7 +388,8 @@ impl Switch {
             return Some(self.keep_mode(cx, voters, &request.order, reaches_voters));
         }
         if !is_settled {
-            // A switch is running. The request shares its outcome, or is refused.
+            // A switch is running. If the request asks for the same, it waits for that switch's outcome. Otherwise it
+            // is refused.
             let refused = request.order.refused_by(ledger);
             request.awaits_log = refused.is_none();
             return refused;
@@ -389,13 +399,16 @@ impl Switch {
             && to == Mode::Strong
             && let Some(refused) = check_members(cx.view(), &request.order, &members)
         {
+            // A member that has only just linked counts as unreachable until its handshake is done. Wait briefly for
+            // that instead of refusing.
             let timeout =
                 HANDSHAKE_TIMEOUT + cx.gossip.peers().slack.times(HANDSHAKE_ROUND_TRIPS, cx.now);
             let may_succeed_soon =
                 request.is_younger_than(timeout, cx.now) && are_handshaking(cx.view(), &refused);
             return (!may_succeed_soon).then_some(refused);
         }
-        // In eventual mode, voters that have lost their majority are replaced rather than waited for.
+        // If the voters have lost their majority in eventual mode, a new group replaces them, so that the switch need
+        // not wait for them.
         let replaces_group = to != ledger.mode() && is_replaceable(cx.view());
         if !cx.hard_state.has_group() || replaces_group {
             return request.create_group(cx, voters, members, replaces_group);
@@ -512,8 +525,8 @@ pub(crate) fn answer_if_finished(
     outcome: Option<Switched>,
 ) -> Option<SwitchRequest> {
     let deadline = request.deadline + cx.gossip.peers().slack.times(REQUEST_ROUND_TRIPS, cx.now);
-    // The timeout is extended while the data that the request waits for is moving. During a switch that is any transfer
-    // of the shard, and otherwise only what this node fetches.
+    // The deadline is extended while a transfer that the request may be waiting for makes progress. During a switch,
+    // that is any transfer of the shard. Otherwise it is only what this node fetches.
     let (transfers, ledger) = (cx.state.transfers(), &cx.hard_state.ledger);
     let is_switching = ledger.phase != Phase::Settled || cx.hard_state.fenced > ledger.epoch;
     let progress_at = if is_switching { transfers.progressed_at() } else { transfers.fetched_at() };

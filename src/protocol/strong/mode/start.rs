@@ -1,14 +1,20 @@
 //! Requests the first switch of a new cluster, if any member was started with `--consistency strong` (*the flag*).
 //!
-//! Such a member *awaits* strong mode: it holds client requests, and its handshakes say how many members it needs to
-//! begin. The other members serve in eventual mode meanwhile. The member with the smallest such number is the
-//! *starter*, and the smallest id breaks a tie. Only the starter requests the switch, once it gossips with that many
-//! members, because concurrent bootstraps would delay each other (`voters::bootstrap`). The other members consent,
-//! whatever their own flags say.
+//! Such a member *awaits* strong mode. It makes client requests wait, and announces in its handshakes how many members
+//! it needs before strong mode may begin. The other members serve in eventual mode meanwhile.
 //!
-//! This applies only until the mode has been set once, in one of two ways. Either the cluster has had a strong epoch
-//! (`Ledger::opened`), or an operator has chosen eventual mode before that, which *declines* the strong start. That
-//! choice is stored with the flag, and spreads in handshakes. The module `flag` handles later changes of the flag.
+//! The first switch also creates the voter set, and concurrent attempts at that would delay each other
+//! (`voters::bootstrap`). So only one member, the *starter*, requests the switch. It is the awaiting member that needs
+//! the fewest members, and the smallest id breaks a tie. It makes the request once that many members, itself included,
+//! gossip with it. The other members consent, whatever their own flags say.
+//!
+//! All of this applies only until the cluster's mode has been set once, in one of two ways:
+//!
+//! - The cluster has had a strong epoch (`Ledger::opened`).
+//! - An operator has chosen eventual mode before that, which *declines* the strong start. Each member stores that
+//!   choice durably, and passes it on in its handshakes.
+//!
+//! The module `flag` handles later changes of the flag.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,9 +39,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// requests during each one.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
-/// How long the control shard of a node with configured peers waits for further nodes once it has enough. It needs only
-/// as many nodes as a data shard has replicas. Without the wait, six nodes that start together with three replicas
-/// could form two clusters of three.
+/// How long a new partitioned cluster waits for further nodes, once its control shard has enough members to begin. It
+/// applies to nodes with configured peers. The control shard needs only as many nodes as a data shard has replicas.
+/// Without the wait, six nodes that start together with three replicas could form two clusters of three.
 const GATHER_TIME: Duration = Duration::from_secs(1);
 
 /// The state of a switch that the flags request: the first switch of a cluster, or a later one (see `flag`).
@@ -45,7 +51,8 @@ pub(super) struct FlagSwitch {
     pub(super) is_declined: bool,
     /// The warning about an ignored flag that was logged last.
     pub(super) logged_warning: String,
-    /// When `request_switch` first ran. A member for which the roster has no time of absence counts as away from then.
+    /// When `request_switch` (in `flag`) first ran. If the roster does not know since when a member is away, it counts
+    /// as away since this time.
     pub(super) polled_since: Option<Time>,
     /// Since when this member awaits the first strong epoch.
     awaits_since: Option<Time>,
@@ -53,12 +60,14 @@ pub(super) struct FlagSwitch {
     enough_since: Option<Time>,
     /// The time of the last attempt to switch, and the number of retries.
     last_attempt: Option<(Time, u32)>,
-    /// The wait that was reported last: how many members are missing, and which are unreachable.
+    /// What the last `StrongEvent::Awaits` reported, so that it is not repeated: how many more members are needed, and
+    /// which members are unreachable.
     last_reported_wait: Option<(usize, Vec<NodeId>)>,
 }
 
 impl FlagSwitch {
-    /// Moves the last attempt's time to `now`, so that the retry pause counts from its end.
+    /// Makes the pause before the next attempt count from `now`. It is called while an attempt is pending, so that the
+    /// pause begins when that attempt ends.
     fn extend_attempt(&mut self, now: Time) {
         self.last_attempt.iter_mut().for_each(|(attempted_at, _)| *attempted_at = now);
     }
@@ -77,10 +86,11 @@ impl Switch {
         view.state.config().starts_strong && !is_declined && view.hard_state.ledger.opened.is_none()
     }
 
-    /// Returns what this member's handshakes say about the start: that it awaits strong mode with so many members, that
-    /// an operator has chosen eventual mode, or neither (`Untold`).
+    /// Returns what this member announces in its handshakes: that it awaits strong mode and needs a certain number of
+    /// members (`Strong`), that an operator has chosen eventual mode (`Eventual`), or neither (`Untold`).
     pub(crate) fn start(&self, view: View<'_>) -> Start {
-        // A node with configured peers never begins alone.
+        // `alone_after` is how long a node looks for peers before it begins strong mode alone. A node with configured
+        // peers has `None`, and never begins alone.
         let members_min = if view.state.config().alone_after.is_none() { 2 } else { 1 };
         let voters =
             view.launched().and_then(|it| it.initial_voters).unwrap_or(view.state.config().voters);
@@ -91,8 +101,8 @@ impl Switch {
         }
     }
 
-    /// Returns how many members strong mode needs, and the starter. Returns `None` if no linked member awaits strong
-    /// mode, or the mode has been decided.
+    /// Returns how many members the starter needs, and its id. Returns `None` if neither this member nor one that it
+    /// gossips with awaits strong mode. Also returns `None` once the first switch has begun or was declined.
     fn starter(&self, view: View<'_>, voters: &Voters) -> Option<(usize, NodeId)> {
         let announced_start = |node: NodeId| match view.gossip.peers().live(node) {
             Some(link) => link.start,
@@ -112,8 +122,8 @@ impl Switch {
 
     /// Requests the first switch, if this member is the starter and enough members are linked.
     pub(crate) fn begin_strong(&mut self, cx: &mut Context<'_>, voters: &Voters) {
-        // Wait while a large delta is arriving. This node would have to finish fetching it during the switch, while all
-        // members hold their clients' requests.
+        // Do not start while a large delta is arriving (`progress`). This node would have to finish fetching it during
+        // the switch, while the clients of all members wait.
         if !self.awaits_first_strong(cx.view())
             || !cx.state.may(Duty::Consensus)
             || cx.gossip.progress().is_some()
@@ -125,13 +135,13 @@ impl Switch {
         }
         let awaits_since = *self.flag_switch.awaits_since.get_or_insert(cx.now);
         if self.flag_blocker(cx.view()).is_none() {
-            // If a changed flag is blocked, `flag_waits_for` describes the wait instead.
+            // Otherwise a change of the flag is waiting for a switch, and `flag_waits_for` describes that wait.
             self.report_start_wait(cx, voters);
         }
         let Some((members_needed, starter)) = self.starter(cx.view(), voters) else { return };
         let members_present = gossiping_members(cx.view()).len();
-        // A node without peers first searches for them for `alone_after`. They may already have a log, and a second log
-        // could never merge with it.
+        // A node without configured peers looks for other nodes for `alone_after` before it begins alone. They may
+        // already have a log, and a second log could never merge with it.
         let may_be_alone =
             cx.state.config().alone_after.is_some_and(|pause| cx.now.since(awaits_since) >= pause);
         let are_enough = members_present >= members_needed && (members_present > 1 || may_be_alone);
@@ -176,8 +186,8 @@ impl Switch {
         self.flag_switch.last_reported_wait = Some(waits_for);
     }
 
-    /// Declines the strong start, because an operator has chosen eventual mode. The peers adopt that choice from new
-    /// handshakes.
+    /// Declines the strong start, because an operator has chosen eventual mode. Sends new handshakes, from which the
+    /// peers adopt that choice.
     pub(super) fn choose_eventual_start(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         if !has_begun(cx.view(), voters) && !self.flag_switch.is_declined {
             self.decline_strong_start(cx);
@@ -209,7 +219,8 @@ impl Switch {
         wanted.saturating_sub(gossiping_members(view).len())
     }
 
-    /// Returns the unreachable members that block the first switch.
+    /// Returns the members that block the first switch, because they do not exchange writes with this one in both
+    /// directions.
     pub(super) fn start_waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
         if !self.is_awaited(view, voters) {
             return Vec::new();

@@ -8,12 +8,13 @@
 //! Once a majority that includes the driver has replied with the same fingerprint, the driver proposes `Open`, which
 //! begins the strong epoch.
 //!
-//! A member that joins meanwhile is not fenced, but holds client requests from its first handshake on. If the driver
-//! learns of such a member before it proposes `Open`, it aborts the switch. It does learn of every member that was in a
-//! fenced member's roster, because roster entries are writes in the base, which the driver fetches before `Open`.
-//! Writes that a node made before its first handshake miss the switch, and merge afterwards (`late`).
+//! A member that joins meanwhile is not fenced, but holds client requests from its first handshake on. The base may
+//! lack its earlier writes, so the driver aborts the switch if it learns of such a member before it proposes `Open`. It
+//! always learns of a member that any fenced member had in its roster: roster entries are writes in the base, and the
+//! driver fetches the base before `Open`. Otherwise the writes that the node made before its first handshake miss the
+//! switch, and merge afterwards as late writes (`late`).
 //!
-//! A member that is left out by name is retired when the strong epoch begins, not before.
+//! A member that `Prepare` leaves out is retired when the strong epoch begins, not before.
 //!
 //! # Strong to eventual
 //! This takes one log entry. A member resumes local writes once it holds all of the log's writes.
@@ -125,7 +126,9 @@ impl DrainProgress {
 }
 
 impl Switch {
-    /// Returns the members that this node waits for in a switch, a bootstrap, a voter recovery or a strong start.
+    /// Returns the members that this node waits for. During a switch, they are those that have yet to fence or drain.
+    /// Otherwise they are those needed to create the first voter set, to replace lost voters, or to start a new cluster
+    /// in strong mode (`start`).
     pub(crate) fn waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
         let ledger = &view.hard_state.ledger;
         let (Phase::Preparing { members, .. }, Some(drive)) = (&ledger.phase, &self.drive) else {
@@ -172,7 +175,8 @@ impl Switch {
             drive.proposed_at.is_some_and(|at| cx.now.since(at) < proposal_timeout);
         let (transfers, deadline) =
             (cx.state.transfers(), drive.began_at + SWITCH_TIMEOUT + SWITCH_ROUND_TRIPS * slack);
-        // Fenced members make no writes, so any transfer of the shard is part of the drain and extends the deadline.
+        // The deadline is extended while the shard's large values are being transferred. Fenced members make no writes,
+        // so any such transfer is part of the drain.
         if transfers.is_overdue(deadline, transfers.progressed_at(), cx.now) {
             if !has_recent_proposal {
                 self.propose_end(cx, &Entry::Abort { epoch });
@@ -392,8 +396,8 @@ impl Switch {
             blockers: None,
         });
         for request in &mut self.requests.waiting {
-            // Several switches may have been proposed. Only the requests that match the decided one wait for its
-            // outcome.
+            // Several switches may have been proposed, and the log has decided this one. A request waits for its
+            // outcome only if it matches this switch.
             request.awaits_log = request.order.refused_by(ledger).is_none();
         }
         true
@@ -445,9 +449,10 @@ pub(crate) fn receive_fence(
     if next != Some(epoch) || !takes_part || !cx.state.may(Duty::Consensus) {
         return;
     }
-    // After a replacement of the voters (`voters::replacement`), the old group or a rival replacement may still be
-    // running, and two groups must not both open this epoch. So a member of a replacement group accepts a fence only
-    // from its own voters. It asks any other sender for a handshake, which settles which group survives.
+    // In eventual mode, lost voters can be replaced by a new consensus group (`voters::replacement`). The old group or
+    // a rival replacement may still be running, and two groups must not both open this epoch. So once this member's
+    // group has replaced another, it accepts a fence only from that group's voters. It asks any other sender for a
+    // handshake, which settles which group survives.
     if !cx.hard_state.ledger.replaced.is_empty() && !cx.view().votes(peer) {
         return cx.emit(Effect::RequestHandshake(peer));
     }

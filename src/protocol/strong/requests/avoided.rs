@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
-/// Each map holds the time until which a voter is avoided.
+/// The avoided voters by reason, each with the time until which it is avoided.
 #[derive(Debug, Default)]
 pub(super) struct AvoidedVoters {
     /// The voters that have refused or returned a request, or were silent.
@@ -36,8 +36,9 @@ impl AvoidedVoters {
         self.out_of_space.get(&voter).is_some_and(|until| now < *until)
     }
 
-    /// Whether returned requests should wait before they go to this voter. They need not wait for a voter that lacks
-    /// space: it accepts reads and deletes at once, and has returned them only to keep them behind a write.
+    /// Whether requests that were handed back unexecuted should wait before they are sent to this voter. They wait
+    /// while it is avoided, unless that is for lack of space. Such a voter still accepts reads and deletes, and has
+    /// handed those back only so that they do not overtake a write that it could not store.
     pub(super) fn needs_backoff(&self, voter: NodeId, now: Time) -> bool {
         self.contains(voter, now) && !self.lacks_space(voter, now)
     }

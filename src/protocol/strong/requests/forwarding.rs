@@ -1,14 +1,15 @@
 //! Forwards requests to a voter from a member that cannot propose them, usually a non-voter, and carries the replies
 //! back.
 //!
-//! A member that cannot take a forwarded request, as when it no longer votes, *returns* it unexecuted. It then returns
-//! all later requests of that sender, so that none overtakes the first. The sender waits until it has nothing in
-//! flight, and sends the returned requests again. Its next message to that member has the flag `anew`, which
-//! acknowledges the returns.
+//! A member that cannot take a forwarded request, as when it no longer votes, *returns* it unexecuted. Suppose that A
+//! has forwarded requests 1 and 2 to B, and B returns 1. B then returns 2 and all later requests of A as well, or they
+//! would overtake 1. A waits until it has nothing in flight, and sends the returned requests again, to the best voter.
+//! A's next message to B has the flag `anew`, after which B accepts A's requests again.
 //!
-//! In a partitioned cluster a request may come from a *router*, the part of the client's node that picks a replica. The
-//! router then owns the request's ticket and its *author*, the client's node with its term, and does the retries
-//! itself.
+//! A forwarded write carries a ticket, so that the log applies it at most once. It also carries its *author*: the
+//! client's node, with that node's term (see `terms`). Normally this member adds both, and does the retries. But in a
+//! partitioned cluster a request may come from a *router*, the part of the client's node that picks a replica. The
+//! router then sets the ticket and the author, and does the retries itself.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,7 +37,7 @@ use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// How long a voter is avoided after a refusal or silence.
+/// After a voter has refused a request or stayed silent, new requests prefer other voters for this long.
 const AVOID_TIME: Duration = Duration::from_secs(1);
 
 /// The reason that a client gets for a write that was returned for lack of space, and that no other voter takes.
@@ -48,8 +49,9 @@ impl Requests {
     /// a forwarded request to its sender.
     pub(super) fn forward_or_return(&mut self, requester: Requester, call: Call) {
         match requester {
-            // The ticket is a router's, so tell the router that this copy has not used it. The router retries without a
-            // ticket, unless a lost replica may have applied the write.
+            // A client's call has a ticket only if a router has sent it. Tell the router that this replica has not used
+            // the ticket. The router then sends the write again as a new one, unless another replica, whose reply was
+            // lost, may have applied it.
             Requester::Client(token, _) if call.ticket.is_some() => {
                 self.answered.push((token, Outcome::failed(Failure::TicketUnused)))
             }
@@ -72,8 +74,9 @@ impl Requests {
         }
     }
 
-    /// Reports that the log has ignored a call because its term had ended. `current` has the node's present term. A
-    /// forwarded call goes back to its sender, without its ticket and with that term.
+    /// Tells the requester that the log has ignored its call, because the call's term had ended. `current` is the
+    /// call's node with its present term. A forwarded call is returned with that term and without its ticket, so that
+    /// its sender can send it as a new one.
     pub(crate) fn return_void(&mut self, requester: Requester, call: Call, current: Author) {
         let Requester::Peer(peer, number, _) = requester else {
             return self.answer(requester, Outcome::failed(Failure::Void(current.term)));
@@ -82,8 +85,11 @@ impl Requests {
         self.peer_outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
     }
 
-    /// Answers a write whose ticket belongs to the strong epoch that has just ended, and returns `None`. The ledger has
-    /// the final record of whether the write was applied, even if its first voter is lost. Gives any other call back.
+    /// Handles a repeated write whose ticket is from the strong epoch that has just ended, and returns `None`. Gives
+    /// any other call back to the caller.
+    ///
+    /// The log applies a ticket only in the ticket's epoch. So the ledger now says for certain whether the write was
+    /// applied, even if the voter that first got it is lost.
     pub(crate) fn settle_expired_ticket(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -91,6 +97,7 @@ impl Requests {
         call: Call,
     ) -> Option<Call> {
         let ledger = &cx.hard_state.ledger;
+        // `opened` describes the last strong epoch.
         let ended = ledger
             .opened
             .as_ref()
@@ -106,14 +113,14 @@ impl Requests {
                 let (outcome, _) = self.replies.cached_reply(ticket);
                 self.answer(requester, outcome)
             }
-            // No copy can be applied any more, so the write may be sent as a new one.
+            // The write was not applied, and no copy of it can be any more. So its sender may send it as a new one.
             Requester::Peer(..) => self.forward_or_return(requester, Call { ticket: None, ..call }),
             _ => self.answer(requester, Outcome::failed(Failure::TicketExpired)),
         }
         None
     }
 
-    /// The linked voters that take requests, the best one for new requests first.
+    /// Returns the linked voters to which this member may forward requests, the best one first.
     pub(crate) fn ranked_voters(
         &self,
         state: &Replicated,
@@ -124,21 +131,24 @@ impl Requests {
         let links = hard_state.ledger.voter_set.values().filter_map(|node| peers.live(*node));
         let nearest = links.map(|link| link.round_trip).min().unwrap_or_default();
         let rank = |(voter, node): (&Voter, &NodeId)| {
-            // A voter that withholds its data is resyncing or has late writes.
+            // Skip a voter that sends no data (`withholds`), because it is resyncing or has late writes.
             let link = peers.live(*node).filter(|link| !link.withholds)?;
-            // A voter drops requests from an origin that it has not seen in a handshake.
+            // A voter drops this node's requests until a handshake has told it this node's current origin.
             let may_drop = !peers.knows(*node, state.config().origin);
-            // A batch of late writes is not resent to a second voter, so it must not go to one that may drop it.
+            // Late writes have no ticket, so they cannot be repeated at a second voter. They must not go to one that
+            // may drop them.
             if hard_state.has_late_writes && may_drop {
                 return None;
             }
             let is_avoided = self.avoided.contains(*node, state.now());
-            // Prefer the voter that has our requests in flight, because requests to another could overtake them.
+            // Prefer the voter that already has this member's requests in flight. Requests to another voter could
+            // overtake those.
             let is_not_current = is_avoided || self.forwarded.target() != Some(*node);
             // A voter that has never reported progress may not follow the log yet.
             let has_not_reported = log.progress_of(*voter).is_none();
             let is_far = is_clearly_longer(link.round_trip, nearest);
-            // The worst drawback comes first. `false` sorts before `true`.
+            // Voters are sorted by this tuple, and `false` sorts before `true`. So the most serious drawback is listed
+            // first.
             let drawbacks = (
                 may_drop,
                 is_avoided,
@@ -152,15 +162,17 @@ impl Requests {
         };
         let mut voters = Vec::from_iter(hard_state.ledger.voter_set.iter().filter_map(rank));
         voters.sort_by_key(|(rank, _)| *rank);
-        // Spread the members over the equally good voters, with a stable choice for each member.
+        // If several voters are equally good, choose by this node's id. Different members then use different voters,
+        // and each keeps its choice.
         let best_count = voters.iter().take_while(|(rank, _)| *rank == voters[0].0).count();
         let own_choice = (state.config().node.0 % best_count.max(1) as u128) as usize;
         voters[..best_count].rotate_left(own_choice);
         voters.into_iter().map(|(_, node)| node).collect()
     }
 
-    /// Requeues returned requests ahead of newer ones. Returns false if they must wait, because requests are still in
-    /// flight or the best voter is being avoided.
+    /// Puts the returned requests back into the queue, ahead of newer ones. Returns false if they must still wait, and
+    /// so nothing may be forwarded. They wait while other requests are in flight, or while even the best voter is
+    /// avoided after a refusal.
     fn requeue_returned(&mut self, cx: &mut RequestContext<'_>) -> bool {
         if self.returned.is_empty() {
             if self.forwarded.is_empty() {
@@ -180,8 +192,8 @@ impl Requests {
         true
     }
 
-    /// Forwards the queued requests to the best voter. If this member no longer forwards, it gives them to the caller
-    /// instead, which dispatches them again.
+    /// Forwards the queued requests to the best voter. If this member's service state no longer calls for forwarding,
+    /// the requests are the result instead, and the caller dispatches them again.
     pub(crate) fn forward_queued(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -205,6 +217,7 @@ impl Requests {
             return Vec::new();
         };
         let number = self.forwarded.next_number(cx.state);
+        // Send at most one batch of large requests, and then all small ones.
         let mut large =
             self.to_forward.take_large(number, |message| self.forwarded.has_message(message));
         while let Some(batch) = large.take().or_else(|| self.to_forward.take_small()) {
@@ -215,7 +228,8 @@ impl Requests {
         Vec::new()
     }
 
-    /// Sends one message of numbered calls, and acknowledges any returns of that voter.
+    /// Sends one message of numbered calls. If that voter has been returning this member's requests, `anew` tells it to
+    /// accept them again.
     fn send_calls(&mut self, cx: &mut RequestContext<'_>, to: NodeId, calls: Vec<(u64, Call)>) {
         let anew = self.returned_by.remove(&to);
         cx.log.send_message(cx.state, to, StrongMessage::Forward { calls, anew }, cx.output);
@@ -229,7 +243,8 @@ impl Requests {
         number: u64,
         outcome: Relayed,
     ) -> bool {
-        // This voter has no quorum, but another may. The next poll resends the request.
+        // This voter has no quorum, but another may have one. If the request can go there, poll at once, so that
+        // `fail_over` resends it.
         if outcome == Relayed::Refused(Refusal::NoQuorum) {
             let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             if self.forwarded.redirect(cx, peer, number, &voters) {
@@ -241,12 +256,14 @@ impl Requests {
         if let Relayed::Executed { written: Some((stamp, _)), .. } = &outcome
             && !cx.state.is_runaway(stamp.lamport)
         {
-            // After a switch to eventual mode, the client's next write runs locally, and needs a later stamp. An
-            // implausibly high stamp is ignored.
+            // If the cluster switches to eventual mode, this client's next write runs locally, and must get a higher
+            // stamp than this one. So raise the Lamport counter, unless the stamp is implausibly far ahead
+            // (`is_runaway`).
             cx.state.raise_lamport(stamp.lamport);
         }
-        // A call that comes back with another term was void. It is sent again in that term, by its router if it has
-        // one.
+        // If a call comes back with another term, the log has ignored it because its term had ended (see
+        // `return_void`). It must be sent again in the new term. A router does that for its own requests, and this
+        // member for all others.
         if let (Some(request), Relayed::Returned(call)) = (&finished_request, &outcome)
             && let Some(current) = call.author.filter(|author| Some(*author) != request.author())
         {
@@ -272,7 +289,8 @@ impl Requests {
         // The voter has no disk space for this write.
         if matches!(&outcome, Relayed::Returned(call) if call.lacks_space) {
             let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
-            // Avoid this voter until the write has tried all the others, however long it takes to send.
+            // The write now goes to the other voters in turn. Each attempt may take as long as this one, so avoid this
+            // voter for that many attempts. Otherwise a large write could come back to it before it has tried all.
             let time_to_try_all = cx.now.since(request.sent_at) * voters.len() as u32;
             self.avoided.record_lack_of_space(peer, avoid_until + time_to_try_all);
             // Voters that are not avoided rank first. So if the best one is avoided, no other is left to try.
@@ -286,7 +304,8 @@ impl Requests {
             }
         }
         let timeout = REQUEST_TIMEOUT + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
-        // A returned request is sent again, unless voters have returned everything for a whole timeout.
+        // Keep a returned request to send it again. But if the voters have done nothing but return requests for a whole
+        // timeout, give the client an error.
         match outcome {
             Relayed::Returned(call)
                 if cx.now.since(*self.returned_since.get_or_insert(cx.now)) < timeout =>
@@ -300,8 +319,8 @@ impl Requests {
         is_first_return
     }
 
-    /// Keeps a returned call, which has had no effect, to be sent as a new request. Only a router's author stays,
-    /// because this member's own calls get its current term when they are sent.
+    /// Keeps a returned call, which has had no effect, to be sent as a new request. Its ticket is removed. So is its
+    /// author, unless a router has set it: this member's own calls get its current term when they are sent.
     fn keep_returned(&mut self, number: u64, request: &Forwarded, call: Call) {
         let author = request.author().filter(|_| request.is_routed);
         let call = Call { ticket: None, author, lacks_space: false, ..call };
@@ -337,7 +356,8 @@ impl Requests {
         }
     }
 
-    /// Tells members which of their forwarded requests still wait here, so that these do not time out there.
+    /// Tells other members which of their forwarded requests are still waiting at this voter, so that they extend their
+    /// timeouts.
     pub(super) fn report_pending(&mut self, cx: &mut RequestContext<'_>) {
         if cx.now.since(self.pending_reported_at) < REPORT_INTERVAL {
             return;
@@ -365,23 +385,26 @@ impl Requests {
         self.fail_over(cx);
     }
 
-    /// Asks another voter if one is silent or lost, and gives up the requests that none has answered in time.
+    /// Resends requests to another voter if theirs is silent or lost. Then fails the requests that no voter has
+    /// answered in time.
     pub(super) fn fail_over(&mut self, cx: &mut RequestContext<'_>) {
         if self.forwarded.is_empty() {
             return;
         }
+        // A large reply is arriving, so do not count this time as silence.
         if cx.state.transfers().is_receiving(&[Kind::Reply], cx.now) {
             self.forwarded.reset_silence(cx.now);
         }
+        // The target is the voter that was asked last.
         let is_target_silent = self.forwarded.silent_at(cx).is_some_and(|at| at <= cx.now);
         let silent_voter = self.forwarded.target().filter(|_| is_target_silent);
         let mut is_resend_due = is_target_silent || self.forwarded.is_oldest_stalled_elsewhere(cx);
-        // Resend once for a slow voter, and then for as long as a request is *stranded*: no voter could still answer
-        // it.
+        // If a voter is slow, resend once. Then keep resending while any request is *stranded*, which means that no
+        // voter could still answer it.
         while std::mem::take(&mut is_resend_due) || self.forwarded.has_stranded() {
             let mut voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
-            // Each voter gets a request only once. A voter that lacks this node's handshake would drop it, and so is
-            // asked only as a last resort.
+            // Each voter gets a request only once. A voter that has not had this node's handshake would probably drop
+            // the request and waste that attempt, so it is asked only for stranded requests.
             let is_last_resort = self.forwarded.has_stranded();
             voters
                 .retain(|voter| is_last_resort || cx.peers.knows(*voter, cx.state.config().origin));
@@ -396,8 +419,9 @@ impl Requests {
             cx.log.poll_by(cx.now, at);
         }
         let failed = self.forwarded.take_failed(cx, self.held_progress_at);
-        // A write in doubt may still be applied, and the rest of its pipeline must not overtake it. So refuse the
-        // requests that were returned from the same message, or did not fit into it.
+        // A failed write may still be applied by a voter that did not answer. The client's later requests must not
+        // overtake it, so refuse those that would be sent next: the ones that were sent together with the write and
+        // returned, and the ones that did not fit into its message.
         let in_doubt = failed.iter().filter(|request| request.may_have_written());
         let messages =
             BTreeSet::from_iter(in_doubt.map(|request| (request.message_id, request.sent_at)));
@@ -408,7 +432,8 @@ impl Requests {
             self.refuse_all(behind, Refusal::Busy);
         }
         for request in failed {
-            // End this node's term, so that the write cannot apply later. A router does that for its own requests.
+            // If the write may still be applied, raise this node's term. The log ignores the write once it has seen the
+            // new term. A router does the same for its own requests.
             self.terms.give_up(
                 request.author().filter(|_| request.may_have_written() && !request.is_routed),
             );
@@ -418,7 +443,7 @@ impl Requests {
         }
     }
 
-    /// Accepts a member's requests again, after it has acknowledged their return.
+    /// Accepts a member's requests again, after it has shown with `anew` that it knows of the returned ones.
     pub(crate) fn stop_returning(&mut self, peer: NodeId) {
         if let Some((_, received)) = self.received.get_mut(&peer) {
             received.is_returning = false;

@@ -1,13 +1,15 @@
 //! The requests that a member has forwarded, until they are answered or given up.
 //!
-//! If a voter stays silent, its requests go to the next one as well. Each such copy is an *attempt*. Reads can be
-//! repeated, and a write carries a [`Ticket`], so the log applies it once. The first result counts. A write is refused
-//! only if every voter that was asked has refused it, because any other may still commit it.
+//! If a voter stays silent, the member sends its requests to the next voter as well. Each copy of a request is an
+//! *attempt*. Repeating is safe: a read changes nothing, and a write carries a [`Ticket`], by which the log applies it
+//! only once. The client gets the first result. A write is refused only if every voter that was asked has refused it,
+//! because any other may still commit it.
 //!
-//! A *run* is the requests that one client has submitted together, and its reads must not see the data go back in time.
-//! But long replies travel in several messages, so two voters could each answer some reads of one run, from different
-//! states. So once one read of a run has a reply, the other voters that were asked so far no longer count for that run.
-//! The reads after the answered one may still go to a further voter, whose state is then at least as new.
+//! The reads of a run (the requests that one client has submitted together) must not see the data go back in time. A
+//! voter answers a run from one state, but long replies travel in several messages. Suppose that reads 1 and 2 went to
+//! voters A and B. If the member took read 1 from A and read 2 from B, read 2 could show an older state. So once A has
+//! answered one read of the run, the member ignores B's replies to the others (`pin_run`). It may still send the later
+//! reads to a third voter, because that voter is asked after A's reply and has a state at least as new.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,12 +34,14 @@ use crate::protocol::wire::ticket::{Issuer, Ticket};
 pub(super) struct InFlight {
     /// The requests, by the number under which they were sent.
     requests: BTreeMap<u64, Forwarded>,
+    /// The total size of the requests' encoded operations.
     bytes: usize,
     last_number: u64,
     tickets: Issuer,
-    /// The *target*, which is the voter that was asked last, and since when it has been silent.
+    /// The voter that was asked last, called the target, and since when it has been silent.
     target: Option<(NodeId, Time)>,
-    /// How long replies have recently taken, which sets when the target counts as silent.
+    /// How long replies have recently taken. It determines how long the target may be silent before the next voter is
+    /// asked.
     reply_time: HedgeDelay,
 }
 
@@ -46,12 +50,13 @@ pub(super) struct InFlight {
 pub(super) struct Forwarded {
     pub(super) requester: Requester,
     call: Call,
-    /// Whether the request came from the router of a partitioned cluster, which then retries it in a new term.
+    /// Whether the request came from the router of a partitioned cluster. If the request's term ends, the router
+    /// retries it, and this member does not.
     pub(super) is_routed: bool,
     is_write: bool,
     /// The number of the first request in its message. Requests keep their order only within one message.
     pub(super) message_id: u64,
-    /// Whether its message is large.
+    /// Whether its message exceeds `LARGE_BYTES`.
     is_large: bool,
     /// Whether a later read of its run has been answered. This read is then not repeated, because it could see a newer
     /// state than that later one.
@@ -65,13 +70,15 @@ pub(super) struct Forwarded {
 enum Attempt {
     /// The voter's reply is awaited.
     Open,
-    /// The voter has not applied the request and never will, or its reply no longer counts.
+    /// The voter has replied, or its reply will be ignored. If the request is a write that is still in flight, this
+    /// copy of it was not applied and never will be.
     Refused,
     /// The link has ended, or the voter does not know the outcome.
     Lost,
 }
 
 impl Forwarded {
+    /// The client's node, with the term in which it sent the request (see `terms`).
     pub(super) fn author(&self) -> Option<Author> {
         self.call.author
     }
@@ -104,7 +111,7 @@ impl Forwarded {
         !self.is_write && !self.call.in_order
     }
 
-    /// If this is a query, stops waiting for the replies of all voters but `voter`. Returns whether any was awaited.
+    /// If this is a query, closes the open attempts at all voters but `voter`. Returns whether there were any.
     fn await_only(&mut self, voter: NodeId) -> bool {
         if !self.is_query() {
             return false;
@@ -119,8 +126,8 @@ impl Forwarded {
         was_awaited
     }
 
-    /// Whether the request is safe to repeat and `voter` has not had it. Late writes have no ticket, and are retried by
-    /// their own code.
+    /// Whether the request is safe to repeat, and has not been sent to `voter` yet. A batch of late writes has no
+    /// ticket and is never repeated here, because `LateWrites` retries it.
     fn can_repeat_at(&self, voter: NodeId) -> bool {
         (self.call.ticket.is_some() || self.is_query() && !self.is_overtaken)
             && self.attempts.iter().all(|(asked, _)| *asked != voter)
@@ -136,7 +143,7 @@ impl Forwarded {
         self.can_repeat_at(voter) && !is_in_transit()
     }
 
-    /// Ends the open attempt at `voter` in the state `end`. Returns false if no reply of this voter is awaited.
+    /// Changes the open attempt at `voter` to `end_state`. Returns false if no reply of this voter is awaited.
     fn end_attempt(&mut self, voter: NodeId, end: Attempt) -> bool {
         let open = self.attempts.iter_mut().find(|attempt| **attempt == (voter, Attempt::Open));
         let Some((_, state)) = open else { return false };
@@ -155,7 +162,7 @@ impl InFlight {
         (self.requests.len(), self.bytes)
     }
 
-    /// The voter that is working on requests now.
+    /// The voter that was asked last, or `None` if no request is in flight.
     pub(super) fn target(&self) -> Option<NodeId> {
         self.target.filter(|_| !self.is_empty()).map(|(voter, _)| voter)
     }
@@ -179,8 +186,11 @@ impl InFlight {
         self.target.iter_mut().for_each(|(_, since)| *since = now);
     }
 
-    /// Registers requests as sent to `voter`, and returns the numbered calls for one message. It gives them tickets as
-    /// needed. Calls without a router's author get `author`, which is this node with its current term.
+    /// Registers requests as sent to `voter`, gives them tickets as needed, and returns the numbered calls for one
+    /// message.
+    ///
+    /// `author` is this node with its current term. A call from a router already names its client's node and term, and
+    /// keeps those. The other calls get `author`.
     pub(super) fn send(
         &mut self,
         state: &mut Replicated,
@@ -235,14 +245,14 @@ impl InFlight {
         numbered.collect()
     }
 
-    /// When the target counts as silent.
+    /// The time from which the target counts as silent, unless a reply arrives before.
     pub(super) fn silent_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
         let (voter, since) = self.target.filter(|_| !self.is_empty())?;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
         Some(since + self.reply_time.limit(round_trip + cx.state.transfers().queue_delay(cx.now)))
     }
 
-    /// Whether any request is *stranded*: it has no voter left that could reply.
+    /// Whether any request is stranded, which means that it has no open attempt and so awaits no reply.
     pub(super) fn has_stranded(&self) -> bool {
         self.requests.values().any(|it| !it.has_attempt(Attempt::Open))
     }
@@ -259,7 +269,8 @@ impl InFlight {
             voters.iter().copied().find(|voter| request.can_repeat_now_at(cx, *voter))
         })?;
         self.target = Some((voter, cx.now));
-        // All open requests of a message go together, or later ones would overtake.
+        // If one request of a message is due, resend all of that message that can be repeated. Requests keep their
+        // order only within one message.
         let due_requests =
             self.requests.values().filter(|request| request.can_repeat_now_at(cx, voter));
         let due_messages = BTreeSet::from_iter(due_requests.map(|request| request.message_id));
@@ -270,8 +281,11 @@ impl InFlight {
             due_messages.contains(&request.message_id) && request.can_repeat_at(voter)
         }) {
             request.attempts.push((voter, Attempt::Open));
-            // The voter may answer from its reply cache, and must then check that a TTL which the first copy has set
-            // did not start too early. So from wire level 29 it learns how old the request is when this copy arrives.
+            // Suppose that the first voter has applied `SET k v EX 10`, but counted the 10 s from too early a time,
+            // because its machine was paused. The next voter would answer from its reply cache, and the client would
+            // rely on a key that expires early. To detect that, the voter compares the TTL's start with the time at
+            // which the request reached the client's node (`leases`). So from wire level 29 a repeated write carries
+            // the age that it will have on arrival.
             let arrived_at =
                 request.requester.arrived_at().filter(|_| has_ages && request.is_write);
             let age = arrived_at.map(|at| cx.now.since(at) + round_trip);
@@ -281,8 +295,9 @@ impl InFlight {
         Some((voter, messages.into_values()))
     }
 
-    /// Handles the reply that `voter` has no quorum. If the request can go to another of `voters`, which may have one,
-    /// and less than half of its timeout has passed, this ends the attempt and returns true.
+    /// Handles the reply that `voter` has no quorum. Another of `voters` may have one. If the request can go to one of
+    /// them, and less than half of its timeout has passed, this closes the attempt and returns true. A later `resend`
+    /// then picks the request up.
     pub(super) fn redirect(
         &mut self,
         cx: &RequestContext<'_>,
@@ -297,7 +312,8 @@ impl InFlight {
         })
     }
 
-    /// Handles a voter's reply. If the request now waits for no other voter, removes and returns it.
+    /// Handles a voter's reply. If it is the request's final outcome, removes and returns the request, even if other
+    /// attempts are still open.
     pub(super) fn receive(
         &mut self,
         now: Time,
@@ -319,8 +335,8 @@ impl InFlight {
             Relayed::Executed { .. } if request.is_query() => was_open,
             // The log applies a write once, so its result counts from any voter that was asked.
             Relayed::Executed { .. } => request.attempts.iter().any(|(asked, _)| *asked == voter),
-            // A voter removes the ticket from a returned call if no copy can use it any more, so the other attempts do
-            // not matter.
+            // The voter has handed the call back unexecuted, and without its ticket. It removes the ticket only if the
+            // log can no longer apply any copy of the call, so the other attempts do not matter.
             Relayed::Returned(call) if call.ticket != request.call.ticket => was_open,
             // A refusal is final only if no other voter may still apply the request.
             _ => was_open && !may_apply,
@@ -329,7 +345,8 @@ impl InFlight {
             return None;
         }
         if let Some((_, since)) = self.target.as_mut().filter(|(_, since)| *since < now) {
-            // A reply from the first voter shows that it was merely slow, so the whole wait counts.
+            // Record how long the reply took. If the request was resent and its first voter answers after all, that
+            // voter was merely slow, so measure from the first send.
             let was_slow =
                 matches!(request.attempts[..], [(first_voter, _), _, ..] if first_voter == voter);
             let waited = if was_slow { now.since(request.sent_at) } else { now.since(*since) };
@@ -344,8 +361,8 @@ impl InFlight {
         Some(request)
     }
 
-    /// Pins the rest of a run to the voter that has answered its read `number`: only that voter's replies still count.
-    /// Both loops stop at requests that an earlier reply has already pinned.
+    /// Called when `voter` has answered the read `number`. Closes the other voters' attempts for the rest of that
+    /// read's run, so that their replies are ignored. Both loops stop where an earlier call has already done this.
     fn pin_run(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
         let is_of_run = |request: &Forwarded| {
             (request.message_id, request.call.run) == (read.message_id, read.call.run)
@@ -355,6 +372,8 @@ impl InFlight {
             request.is_overtaken = true;
             request.await_only(voter);
         }
+        // If this read was never resent, the later ones need no change. They are resent together with it, or else only
+        // after the run's first reply, which is safe.
         let was_resent = read.attempts.len() > 1;
         let later = self.requests.range_mut(number..).map(|(_, request)| request);
         for request in later.take_while(|request| is_of_run(request) && was_resent) {
@@ -364,9 +383,11 @@ impl InFlight {
         }
     }
 
-    /// Marks the attempts at `voter` as lost. A small request that this leaves in doubt may be resent to the voters
-    /// that refused it, as they may have a quorum by now. It gets a new number, because a voter accepts each number
-    /// only once.
+    /// Marks the open attempts at `voter` as lost, after its link has ended.
+    ///
+    /// Suppose that voter A refused a request for lack of a quorum, and the request then went to B, which is now lost.
+    /// A may have a quorum by now, so a small request without an open attempt may go to A again. It gets a new number
+    /// for that, because A would drop the old one as a duplicate.
     pub(super) fn on_voter_lost(&mut self, voter: NodeId) {
         let end_attempt_and_select = |_: &u64, request: &mut Forwarded| {
             request.end_attempt(voter, Attempt::Lost)
@@ -387,8 +408,9 @@ impl InFlight {
         }
     }
 
-    /// Whether the oldest request has waited [`HEDGE_DELAY_MIN`] at an earlier voter, and could go to the target.
-    /// `silent_at` would miss that, because it watches only the target.
+    /// Whether the oldest request has waited at least [`HEDGE_DELAY_MIN`] at another voter than the target, and could
+    /// be repeated at the target. `silent_at` would miss that, because the target's replies to newer requests keep
+    /// restarting its timer.
     pub(super) fn is_oldest_stalled_elsewhere(&self, cx: &RequestContext<'_>) -> bool {
         let oldest = self
             .requests
@@ -400,14 +422,18 @@ impl InFlight {
             .is_some_and(|(request, target)| request.can_repeat_now_at(cx, target))
     }
 
-    /// When this member's late writes were last known to be on their way into the log.
+    /// When a voter was last known to be working on this member's batch of late writes.
     pub(super) fn late_pending_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
         let is_late = |request: &Forwarded| matches!(request.requester, Requester::Late);
         let (number, late) = self.requests.iter().find(|(_, request)| is_late(request))?;
         late.pending_at(cx, *number)
     }
 
-    /// Removes the stranded and overdue requests. `held_progress_at` is for `Requester::doubt_deadline`.
+    /// Removes and returns the requests that have no open attempt, or whose deadline has passed.
+    ///
+    /// A client's write normally has a shorter deadline than other requests, so that `UNKNOWN` arrives before the
+    /// client times out by itself (`Requester::doubt_deadline`). A write that first had to wait long for a transfer
+    /// keeps the ordinary deadline. `held_progress_at` is when that transfer last made progress.
     pub(super) fn take_failed(
         &mut self,
         cx: &RequestContext<'_>,
@@ -416,8 +442,8 @@ impl InFlight {
         // The extra time for slow links.
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let failed = self.requests.extract_if(.., |number, request| {
-            // A read behind a write gets the write's earlier deadline too, because their client waits for all replies
-            // of its pipeline.
+            // A read that is pipelined behind a write gets the write's shorter deadline too, because their client waits
+            // for all replies of its pipeline.
             let doubt_deadline = request
                 .requester
                 .doubt_deadline(request.sent_at, held_progress_at)

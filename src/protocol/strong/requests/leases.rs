@@ -1,15 +1,17 @@
 //! Delays the reply to a write that has set a relative TTL, until the voters' clocks confirm the TTL's *start*, the
 //! time from which it counts. This is done from wire level 29.
 //!
-//! The proposer chooses the start from earlier readings of the voters' clocks. If its machine was paused since, that
-//! start is too early, and a lock could expire while its holder relies on it.
+//! The voter that proposes an entry chooses the start from *readings*: the times that the voters' clocks showed when it
+//! last asked them. Suppose that its machine has since been paused for 3 s, with its clocks stopped. The start is then
+//! 3 s too early, so a lock with a TTL of 10 s would expire after 7 s, while its holder still relies on it.
 //!
-//! So new readings are requested together with the entry, and have normally arrived when it is applied. If they are
-//! further past the start than the elapsed time explains, the proposer had been paused. The write has then taken effect
-//! with too short a TTL, and its client gets `UNKNOWN`.
+//! The proposer therefore asks for new readings when it proposes the entry, and normally has them by the time that it
+//! applies it. If they are further past the start than the elapsed time on its own clock explains, it had been paused.
+//! The write has then taken effect with too short a TTL, and its client gets `UNKNOWN`.
 //!
-//! The cached reply to a repeated call has the start that its first proposer chose. That start is checked against the
-//! time at which the client's node received the request.
+//! A *call*, a request as encoded for the log, may get into the log twice, for example through two voters. Only the
+//! first copy sets the TTL, and the *repeat* gets its cached outcome, with the start that the first proposer chose.
+//! That start is checked against the time at which the client's node received the request.
 
 use std::collections::VecDeque;
 
@@ -23,14 +25,15 @@ use crate::protocol::wire::outcome::{Outcome, Refusal};
 pub(crate) struct Lease {
     pub(crate) start: WallTime,
     pub(crate) proposed_at: Time,
-    /// Whether an earlier copy of the call has set the TTL.
+    /// Whether the call is a repeat, so that an earlier copy of it has set the TTL.
     pub(crate) is_repeat: bool,
 }
 
 /// The replies that wait, in the order of the log.
 pub(super) type UnconfirmedReplies = VecDeque<UnconfirmedReply>;
 
-/// An outcome that waits for its own lease, or behind one.
+/// An outcome that waits for its own `lease` to be confirmed. Without a lease, it only waits for the outcomes before
+/// it.
 #[derive(Debug)]
 pub(super) struct UnconfirmedReply {
     requester: Requester,
@@ -62,8 +65,8 @@ impl Requests {
         }
     }
 
-    /// Delivers the replies that the clocks have confirmed or refuted, in order. At the first reply that lacks
-    /// readings, it asks for them and stops.
+    /// Delivers the waiting replies in order: the outcome if the clocks confirm its TTL start, and `UNKNOWN` if they
+    /// refute it or the deadline has passed. Stops at the first reply that needs more readings, and requests them.
     pub(crate) fn confirm_leases(&mut self, cx: &mut RequestContext<'_>) {
         let now = cx.state.now();
         let mut cached: Option<((Time, Time), _)> = None;
@@ -82,9 +85,9 @@ impl Requests {
                     cx.log.time.majority_time_after(cx.state, cx.peers, cx.hard_state, entry_times),
                 )
             });
-            // The start of a first copy was chosen at its proposal, so its age counts from then. Counting from its
-            // arrival would add its time in the queue to the allowed error. That would hide most of a pause, and the
-            // rest would pass as clock skew.
+            // The start may lie as far in the past as the age that is passed here. Unless the call is a repeat, this
+            // voter chose the start when it proposed the entry, so the age counts from then. Counting from the
+            // request's arrival would add its time in the queue, and a pause of about that length would go unnoticed.
             let is_confirmed = voters_time.is_some_and(|time| {
                 if lease.is_repeat {
                     time.confirms_repeat(lease.start, now.since(arrived_at))

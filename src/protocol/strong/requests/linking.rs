@@ -1,7 +1,8 @@
-//! Holds requests while a node's links are coming up.
+//! Delays requests while a node's links are coming up.
 //!
-//! A node that starts or returns gets its links one by one, and learns only from their handshakes whether it still
-//! votes. Without this wait it would refuse a request for lack of a majority, or send it to a peer that will not reply.
+//! A node that starts or returns gets its links one by one, and learns only from their handshakes whether it is still a
+//! voter. If it handled a request at once, it might refuse it because too few voters are linked yet. Or it might send
+//! it to a peer that does not know this node's new origin yet, and that peer would drop it.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::RequestContext;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::replica_state::ServiceState;
 
-/// How long after a new link further links and handshakes are expected, on a LAN.
+/// On a LAN, how long after a new link this node expects further links and handshakes.
 const LINKING_TIME: Duration = Duration::from_secs(1);
 
 impl RequestContext<'_> {
@@ -20,8 +21,8 @@ impl RequestContext<'_> {
         self.peers.last_up.is_some_and(|at| self.now.since(at) < linking_time())
     }
 
-    /// Whether clients must wait for more handshakes. To propose, this node needs them with a majority of the voters,
-    /// counting itself. To forward, it needs one with any voter.
+    /// Whether requests must wait for more handshakes. They wait only while `is_linking`. A node that proposes needs
+    /// handshakes with enough voters to form a majority with itself. A node that forwards needs one with any voter.
     pub(crate) fn awaits_handshakes(&self, service: ServiceState) -> bool {
         if !self.is_linking() {
             return false;

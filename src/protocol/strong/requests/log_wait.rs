@@ -1,9 +1,12 @@
-//! The deadline of an entry or a read that waits for the log.
+//! The deadline of a request that waits for the log: an entry that this voter has proposed, or a query for reads.
 //!
-//! A slot with a large value can take longer than the usual timeout, and later requests wait behind it. So the transfer
-//! of a slot's bytes extends a request's deadline, if that slot was started before the request's usual timeout. The
-//! bytes of later slots do not, or a steady stream of them would hide a lost request. And once another voter has
-//! applied more slots than this one, only the bytes that this node is fetching count.
+//! A slot with a large value can take longer than the usual timeout to transfer, and the requests behind it would time
+//! out although nothing is wrong. So a request's deadline is extended while the log is delayed by a transfer that makes
+//! progress, or by a long command at a voter. Two limits keep a lost request from waiting on and on:
+//! - Only the slots that may come before the request count. Their range is fixed when the usual timeout passes.
+//!   Otherwise a steady stream of later large values would keep extending the deadline.
+//! - If this voter is behind another voter, does not follow the log or has no quorum, transfers between other nodes do
+//!   not help it. Then only the bytes that it fetches itself count.
 
 use super::proposing::LARGE_ENTRIES_MAX;
 use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext};
@@ -13,7 +16,8 @@ use crate::protocol::model::time::Time;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogWait {
     pub(super) began: Time,
-    /// The slot by which the log must have served the request, unless the request was lost. 0 until the first check.
+    /// One past the last slot that the request may have to wait for. Once the log has applied that many slots, delays
+    /// of the log no longer extend the deadline. It is 0 until the first check.
     last_slot: u64,
     /// When work that the request waits for last made progress.
     progress_at: Option<Time>,
@@ -21,7 +25,7 @@ pub(super) struct LogWait {
 
 /// The work that currently delays this voter's log.
 pub(super) struct LogDelay {
-    /// One past the last slot that a new request could have to follow.
+    /// One past the last slot that a request made now may have to wait for.
     end_slot: u64,
     /// When a transfer or a long command last delayed the next slot.
     delayed_at: Option<Time>,
@@ -35,15 +39,16 @@ impl LogDelay {
         let is_stalled_everywhere = most_applied <= ledger.slot
             && cx.log.follows(cx.hard_state)
             && cx.log.has_quorum(cx.state, cx.peers, cx.hard_state);
-        // If no voter is ahead, any transfer of the shard may be what the next slot waits for. Otherwise only what this
-        // node is fetching counts.
+        // If no voter is ahead of this one, the next slot may be waiting for any transfer of the shard, even one
+        // between other nodes. Otherwise only what this node is fetching counts.
         let bytes_moved_at =
             if is_stalled_everywhere { transfers.progressed_at() } else { transfers.fetched_at() };
         let long_command_at =
             ledger.voter_set.values().filter_map(|node| transfers.busy_at(*node)).max();
         let started_slots =
             most_applied.max(cx.log.group().map_or(ledger.slot, |group| group.recorded_end()));
-        // Each voter may have large entries that have no slot yet.
+        // Each voter may also have proposed large entries that have no slot yet, and that may get one before the
+        // request.
         let queued_slots = LARGE_ENTRIES_MAX * ledger.voter_set.len();
         Self {
             end_slot: started_slots.saturating_add(queued_slots as u64),
@@ -76,6 +81,7 @@ impl LogWait {
 
     /// Whether a deadline has passed, with its extensions as of the last [`Self::has_timed_out`].
     pub(super) fn has_passed(&self, cx: &RequestContext<'_>, deadline: Time) -> bool {
+        // Slow links get extra time, which grows with the round trip.
         let deadline = deadline + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         cx.state.transfers().is_overdue(deadline, self.progress_at, cx.now)
     }

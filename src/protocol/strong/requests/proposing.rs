@@ -3,12 +3,14 @@
 //! This is where writes are routed through the primary: [`Requests::send_to_primary`]. Every voter calls it for its own
 //! clients, and replies to them when it applies the decided entry.
 //!
-//! Small and large entries have separate limits, so that small writes do not wait behind large ones. The writes that
-//! did not fit into a large entry are its *overflow*. They wait for its outcome, and are refused if it is given up, so
-//! that they cannot overtake it.
+//! Small and large entries have separate limits, so that small writes do not wait behind large ones. If the queued
+//! large writes do not fit into one entry, those that stay queued are that entry's *overflow*. They may belong to the
+//! same pipeline and must not overtake the entry. So they wait for its outcome, and are refused if this voter gives the
+//! entry up.
 //!
-//! An entry of either class is first *staged* if the links to a majority cannot take it at once: its bytes travel to
-//! the voters before the log sees it (`staging`).
+//! If the links to a majority cannot take an entry at once, the voter first *stages* it: it sends the bytes to the
+//! other voters, and gives the entry to the consensus library only when a majority has them (`staging`). Until then the
+//! entry cannot be decided.
 
 use bytes::Bytes;
 
@@ -27,11 +29,12 @@ use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::{Call, CallRef, Entry, Header};
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 
-/// The most small entries in flight per voter, unless the log is pipelined; further requests are batched. With fewer, a
-/// write could miss the next slot. More would only add messages.
+/// The most small entries that a voter may have undecided, unless the log is pipelined (`Log::pipeline_depth`). Further
+/// writes wait and are batched. With a lower limit a write could miss the next slot, and a higher one would only add
+/// messages.
 const SMALL_ENTRIES_MAX: usize = 16;
 
-/// The limit for large entries: one can travel while the other is decided.
+/// The most large entries that a voter may have undecided: one can travel while the other is decided.
 pub(super) const LARGE_ENTRIES_MAX: usize = 2;
 
 /// Which of the two limits on undecided entries an entry counts against.
@@ -50,28 +53,31 @@ pub(super) struct Proposed {
     proposer: Option<Author>,
     /// The library's number for the entry, once the library has it.
     proposal: Option<u64>,
-    /// The slot that decided the entry, if this voter has learned that without applying it.
+    /// The slot by which the library has reported the entry as decided. Applying the entry removes this record, so if
+    /// the record outlives that slot, this voter has skipped the entry.
     slot: Option<u64>,
     bytes: usize,
     size_class: SizeClass,
     pub(super) requesters: Vec<Requester>,
-    /// The start of its relative TTLs, if the voters' clocks must confirm that before the replies (`leases`).
+    /// The time from which the entry's relative TTLs count, if the voters' clocks must confirm it before the clients
+    /// get their replies (`leases`).
     lease: Option<Lease>,
-    /// The encoded entry, kept while it is certainly undecided: it was proposed, and this voter has applied every slot
-    /// since.
+    /// The encoded entry, for `certainly_undecided_entries`. It is set when the library gets the entry, and cleared if
+    /// this voter skips a slot, because that slot may have decided it.
     undecided_entry: Option<Bytes>,
-    /// The entry's parts, if it was staged. The majority that has them need not include the primary, so sending them
-    /// there extends the deadline too.
+    /// If the entry was staged, the list of its large parts. The primary may not be among the voters that have them
+    /// yet. While this node sends them to the primary, the entry's deadline is extended.
     outline: Option<Outline>,
 }
 
-/// An entry that the log has not seen yet.
+/// An encoded entry that has not been given to the library yet.
 #[derive(Debug)]
 pub(super) struct EntryDraft {
-    /// This voter's incarnation when it made the entry, or `None` if it did not vote.
+    /// The random number that identified this voter's running consensus replica when it made the entry
+    /// (`Log::incarnation`), or `None` if it did not vote.
     incarnation: Option<u64>,
     entry: Bytes,
-    /// The entry's calls, to be forwarded instead if this voter has stopped.
+    /// The entry's calls, to be forwarded to another voter if this one no longer votes when the entry is ready.
     calls: Vec<Call>,
 }
 
@@ -91,11 +97,12 @@ impl Requests {
         self.start_read_query(cx);
     }
 
-    /// Whether the voters' clocks are known well enough for the queued writes. Asks for readings as needed.
+    /// Whether this voter knows the voters' clocks well enough to propose the queued writes. It needs them for the
+    /// entry's time and for relative TTLs. Asks the other voters for their clocks as needed.
     fn has_clock_readings(&mut self, cx: &mut RequestContext<'_>) -> bool {
         let lacks_proposal_time =
             || cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now).is_none();
-        // A program may drive a shard without giving it a clock.
+        // A program may drive a shard without giving it the wall time, which then stays 0.
         let has_clock = cx.state.wall().0 > 0;
         // Requests for clock readings exist from wire level 28.
         let needs_readings = !self.writes.is_empty()
@@ -110,7 +117,8 @@ impl Requests {
         may_propose
     }
 
-    /// Proposes an entry without calls that raises the cutoffs that are due (`terms`), unless one is still undecided.
+    /// If any node's cutoff has to rise (see `terms`), proposes an entry without calls that raises it. Does nothing
+    /// while the previous such entry is undecided.
     pub(crate) fn propose_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
         if self.terms.last_cutoff_entry.is_some_and(|number| self.proposed.contains_key(&number)) {
             return;
@@ -127,13 +135,14 @@ impl Requests {
         let large_count =
             self.proposed.values().filter(|entry| entry.size_class == SizeClass::Large).count();
         let small_count = self.proposed.len() - large_count;
-        // Small entries that add up to a full batch get the limit of large ones.
+        // Once the undecided small entries add up to `BATCH_BYTES`, apply the limit for large entries to them too.
         let small_max = if self.small_bytes() < BATCH_BYTES {
             cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(SMALL_ENTRIES_MAX)
         } else {
             LARGE_ENTRIES_MAX
         };
-        // A primary may delay new entries until its last group of slots, a *wave*, is decided.
+        // A primary may start slots in groups, called waves. It then proposes nothing new until the last wave is
+        // decided, which batches the writes.
         if small_count < small_max
             && !cx.log.group().is_some_and(|group| group.awaits_wave(cx.now))
             && let Some(batch) = self.writes.take_small()
@@ -150,8 +159,9 @@ impl Requests {
         self.has_ttls &= !self.writes.is_empty();
     }
 
-    /// A new voter set takes effect only some slots after its decision. So the primary keeps half of the pipeline
-    /// filled with empty entries until then. Returns whether it added one.
+    /// A new voter set takes effect only some slots after its decision, and an idle log would never get there. So until
+    /// then the primary proposes empty entries, up to half of its pipeline depth at a time. Returns whether it added
+    /// one.
     pub(crate) fn pad_until_reconfigured(&mut self, cx: &mut RequestContext<'_>) -> bool {
         let count_before = self.proposed.len();
         if cx.log.awaits_reconfiguration(cx.hard_state) {
@@ -164,7 +174,8 @@ impl Requests {
         self.proposed.len() > count_before
     }
 
-    /// Proposes an empty entry if other voters are ahead and no more slots arrive. The replies bring the missing slots.
+    /// Proposes an empty entry if this voter is behind the others and has stopped making progress. Their replies to the
+    /// proposal bring it the missing slots.
     pub(crate) fn propose_if_stuck(&mut self, cx: &mut RequestContext<'_>) {
         if cx.log.is_stuck(cx.peers, cx.hard_state, cx.now, self.has_no_proposals()) {
             self.propose_batch(cx, Vec::new(), SizeClass::Small);
@@ -193,7 +204,7 @@ impl Requests {
         self.proposed.keys().copied().collect()
     }
 
-    /// Removes a proposed entry, and returns its requesters and the start of its TTLs.
+    /// Removes a proposed entry. Returns its requesters, and the start time of its TTLs if that needs confirmation.
     pub(crate) fn remove_proposed(&mut self, number: u64) -> (Vec<Requester>, Option<Lease>) {
         self.proposed
             .remove(&number)
@@ -201,15 +212,15 @@ impl Requests {
             .unwrap_or_default()
     }
 
-    /// Records the slot of an entry that was decided and not applied, so that it fails once this voter has skipped that
-    /// slot.
+    /// Records that the library has decided this voter's proposal in `slot` or earlier. If this voter gets past that
+    /// slot without applying the entry, as by a state transfer, `give_up_entries` fails it.
     pub(crate) fn record_committed(&mut self, proposal: u64, slot: u64) {
         let entries = self.proposed.values_mut().filter(|entry| entry.proposal == Some(proposal));
         entries.for_each(|entry| entry.slot = Some(slot));
     }
 
-    /// Records that a slot is about to be applied. If an earlier slot was skipped, that slot may have decided any open
-    /// entry, so none is certainly undecided any more.
+    /// Records that a slot is about to be applied. If this voter has skipped an earlier slot, that slot may have
+    /// decided any of its entries, so it can no longer be certain that they are undecided.
     pub(crate) fn begin_slot(&mut self, slot: u64) {
         if self.next_slot.take() != Some(slot) {
             self.proposed.values_mut().for_each(|entry| entry.undecided_entry = None);
@@ -221,14 +232,17 @@ impl Requests {
         self.next_slot = Some(slot + 1);
     }
 
-    /// The entries that were certainly not decided so far, oldest first.
+    /// The entries that the library has, and that were in none of the slots so far, oldest first. After a switch to
+    /// eventual mode, their calls can safely be dispatched again.
     pub(crate) fn certainly_undecided_entries(&self) -> Vec<Bytes> {
         self.proposed.values().filter_map(|entry| entry.undecided_entry.clone()).collect()
     }
 
-    /// Gives up the entries that have timed out or whose slot was skipped. In the other entries, it gives up only the
-    /// clients whose writes have been in doubt for too long. In both cases the entry's overflow is refused too. Adds
-    /// all these requesters to `refused`.
+    /// Stops waiting for overdue writes, and adds their requesters to `refused`.
+    ///
+    /// An entry is given up whole if it has timed out, or if this voter has skipped its slot. In any other entry, only
+    /// the clients whose own, shorter deadline has passed are given up (`take_overdue`). In both cases the entry's
+    /// overflow is refused too.
     pub(super) fn give_up_entries(
         &mut self,
         cx: &RequestContext<'_>,
@@ -257,8 +271,9 @@ impl Requests {
             }
             let overflow = self.writes.take_overflow(*number);
             refused.extend(overflow.into_iter().map(|(requester, _)| (requester, Refusal::Busy)));
-            // The log has not seen a staged entry, so that one has certainly had no effect. Any other may still be
-            // decided, so this node ends the term in which it was proposed.
+            // The library has never had a staged entry, so its writes have certainly had no effect. Any other entry may
+            // still be decided. So this node raises its term above the entry's, which lets the log ignore the entry
+            // (`terms`).
             let was_staged = self.staged.remove(number).is_some();
             let refusal = if was_staged { Refusal::NoQuorum } else { Refusal::Unknown };
             if !was_staged && !given_up.is_empty() {
@@ -304,13 +319,15 @@ impl Requests {
         let number = self.next_entry;
         self.next_entry += 1;
         let proposer = self.terms.author(cx);
-        // An entry has a header only if terms are in use. A `ttl_start` of 0 leaves TTLs to the log's time.
+        // An entry has a header only if terms are in use. With a `ttl_start` of 0, relative TTLs count from the log's
+        // time.
         let header = proposer.map(|proposer| {
             let start =
                 self.has_ttls.then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
             Header { proposer, cutoffs, ttl_start: start.flatten().unwrap_or_default() }
         });
-        // From wire level 29, the voters' clocks must confirm the start before the replies (`leases`).
+        // From wire level 29, the replies wait until the voters' clocks confirm that `ttl_start` is not too early
+        // (`leases`).
         let lease = header
             .as_ref()
             .filter(|header| header.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_29)
@@ -353,7 +370,7 @@ impl Requests {
         number: u64,
         EntryDraft { incarnation, entry, calls }: EntryDraft,
     ) {
-        // A staged entry may be from before this voter restarted its replica or stopped voting.
+        // While the entry was staged, this voter may have restarted its consensus replica or stopped voting.
         let result = if incarnation == cx.log.incarnation() {
             cx.log.propose(cx.now, entry.clone())
         } else {
@@ -379,8 +396,8 @@ impl Requests {
         requesters
             .into_iter()
             .for_each(|requester| self.answer(requester, Outcome::failed(refusal)));
-        // A refused call with a ticket may still be proposed by another voter. Its overflow must not overtake it, so
-        // refuse that too.
+        // A call with a ticket was forwarded, and its sender may give another voter a copy, which can still be applied.
+        // The overflow must not overtake that copy, so refuse it too.
         if calls.iter().any(|call| call.ticket.is_some()) {
             let overflow = self.writes.take_overflow(number);
             self.refuse_all(overflow, Refusal::Busy);
@@ -389,8 +406,9 @@ impl Requests {
 }
 
 impl Proposed {
-    /// Takes the clients whose writes have been in doubt for too long, and leaves `Requester::GivenUp` in their places.
-    /// A staged entry is not in doubt, because the log has not seen it.
+    /// Takes the clients that must now be told `UNKNOWN`, before they time out by themselves
+    /// (`Requester::doubt_deadline`), and leaves `Requester::GivenUp` in their places. That deadline does not apply to
+    /// a staged entry, which cannot have had an effect.
     fn take_overdue(
         &mut self,
         cx: &RequestContext<'_>,
@@ -426,6 +444,8 @@ impl EntryDraft {
             operation: shortened.as_ref().unwrap_or(&call.operation),
             ..call.into()
         });
+        // `by` and `number` let this voter recognize the entry as its own when it is decided. `rewinds` counts how
+        // often the log's time has been set back.
         let (by, epoch, rewinds) = (incarnation.unwrap_or_default(), ledger.epoch, ledger.rewinds);
         let entry = Entry::Calls { by, number, epoch, calls: refs.collect(), rewinds, header }
             .encode()

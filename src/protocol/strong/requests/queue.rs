@@ -1,9 +1,19 @@
-//! Batches requests for log entries or forwarded messages, so that small requests can overtake large ones.
+//! Groups queued requests into batches, each of which becomes one log entry or one forwarded message. Small and large
+//! requests are batched separately, so that a small request need not wait behind a large one.
 //!
-//! A *run* is the requests that one client has submitted together. Only a run must keep its order, and batches may be
-//! decided in any order. So a small run is never split. Large runs have their own queue, and may be split. The requests
-//! that remain in that queue when a batch is taken are that batch's *overflow*. They wait for its outcome, so that they
-//! cannot overtake it.
+//! The log may decide batches in any order. But the requests that one client has submitted together, a *run*, must
+//! execute in their order. The queue ensures that in two ways:
+//!
+//! - A small run, of up to `LARGE_BYTES`, goes into one batch whole.
+//! - A large run may not fit into one batch. Large runs therefore share one queue, from which batches are cut. The
+//!   requests that remain in that queue are the batch's *overflow*, and no further batch is cut from them until that
+//!   batch has its outcome.
+//!
+//! For example, a client pipelines three `SET`s of 400 KiB. The first two fill a batch. The third is overflow, and
+//! stays queued until the batch has its outcome, so it cannot overtake them.
+//!
+//! A request is a `Call`, which has the encoded task, and the `Requester` that gets its outcome. `Waiting` is a list of
+//! requests.
 
 use std::collections::VecDeque;
 
@@ -17,13 +27,13 @@ pub(super) const BATCH_BYTES: usize = 1 << 20;
 /// The requests that wait to be proposed or forwarded.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// The run that is being submitted.
+    /// The requests of the run that is being submitted, until `end_run`.
     run: Waiting,
-    /// Batches of small runs, with their sizes.
+    /// Batches of small runs, each with its size in bytes.
     small: VecDeque<(Waiting, usize)>,
-    /// The requests of large runs, and those that were put back.
+    /// The requests of large runs, and those that `put_back` has queued again.
     large: VecDeque<(Requester, Call)>,
-    /// The number of the batch whose overflow is waiting in `large`.
+    /// The number of the last batch from `take_large`, if that batch has left overflow in `large`.
     overflowed_batch: Option<u64>,
 }
 
@@ -62,6 +72,7 @@ impl Queue {
         self.small.iter().flat_map(|(batch, _)| batch).chain(&self.large).chain(&self.run)
     }
 
+    /// Adds a request to the current run.
     pub(super) fn push(&mut self, request: (Requester, Call)) {
         self.run.push(request);
     }
@@ -79,12 +90,13 @@ impl Queue {
         }
     }
 
-    /// Replaces the run that is being submitted.
+    /// Replaces the run that is being submitted by `run`, and returns the old one.
     pub(super) fn swap_run(&mut self, run: Waiting) -> Waiting {
         std::mem::replace(&mut self.run, run)
     }
 
-    /// Queues requests that came back without effect at the front of the large queue, ahead of any overflow of theirs.
+    /// Queues requests again that have had no effect, such as those that a voter has handed back. Whatever their size,
+    /// they go to the front of the large queue, because later requests of their runs may be waiting there as overflow.
     pub(super) fn put_back(&mut self, requests: Waiting) {
         requests.into_iter().rev().for_each(|it| self.large.push_front(it));
     }
@@ -93,8 +105,10 @@ impl Queue {
         self.small.pop_front().map(|(batch, _)| batch)
     }
 
-    /// Takes the next batch from the large queue, which the caller sends under `number`. Returns `None` while the queue
-    /// has the overflow of an earlier batch, and `awaits_outcome` is true for that batch.
+    /// Cuts the next batch from the large queue. The caller proposes or forwards it under `number`.
+    ///
+    /// `awaits_outcome` says whether the batch with a given number is still unanswered. While that is true of an
+    /// earlier batch whose overflow is in the queue, this returns `None`.
     pub(super) fn take_large(
         &mut self,
         number: u64,
@@ -108,7 +122,8 @@ impl Queue {
         Some(batch)
     }
 
-    /// Takes the overflow of batch `number`, if it has any.
+    /// Removes and returns the overflow of batch `number`, if it has any. If that batch fails, the caller refuses or
+    /// redirects these requests too, so that they do not overtake it.
     pub(super) fn take_overflow(&mut self, number: u64) -> Waiting {
         let overflowed_batch =
             self.overflowed_batch.take_if(|overflowed_batch| *overflowed_batch == number);

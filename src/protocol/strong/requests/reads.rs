@@ -1,21 +1,26 @@
 //! Linearizable reads by a quorum query, which takes no slot and writes nothing.
 //!
-//! Each voter replies with its *mark*: one past the highest slot that it has recorded. An acknowledged write was
-//! durably recorded by a majority, which intersects any other. So a voter may read locally once it has applied all
-//! slots below the marks of some majority. The other marks may be far ahead, because a voter that was cut off has
-//! recorded slots that are not being decided.
+//! The voter that serves a read asks the other voters for their *marks*. A voter's mark is one past the highest slot
+//! that it has recorded. A majority has durably recorded each acknowledged write, and any two majorities intersect. So
+//! the reading voter may answer from its own store once it has applied all slots below the marks of some majority.
 //!
-//! During a reconfiguration, the reader needs a majority of each *configuration*, the voter set of a range of slots,
-//! that has unapplied slots. There may also be a later configuration that the reader does not know yet. But a known one
-//! has decided that change, so the change's slot is below a mark too. The reader applies that slot first, and then
-//! knows the new configuration.
+//! It does not wait for the highest mark. Suppose that A and B reply 10, and C, which was cut off, replies 14. C may
+//! have recorded slots that nobody is deciding. A reads as soon as it has applied slots 0 to 9.
 //!
-//! A read needs a log entry instead if it follows a write of its connection. So does a read that depends on the time,
-//! because the log's clock advances only with entries. **The other reads of its run then go with it**, or they would
-//! overtake it. A *run* is the requests that one client has submitted together.
+//! A *configuration* is the voter set of a range of slots. While the voters change, the reading voter needs a majority
+//! of each configuration that still has unapplied slots. There may also be a later configuration that it does not know
+//! yet. But the slot that introduced it was decided by a configuration that the voter does know, so that slot is below
+//! one of the marks. The voter applies it before it reads, and then requires a majority of the new configuration too.
 //!
-//! The library's own reads are not used. It numbers them like entries and remembers undecided numbers forever, so its
-//! state would grow with every write after the first read.
+//! Two kinds of reads go through the log instead:
+//!
+//! - A read that follows a write of its connection (`Call::in_order`).
+//! - A read whose answer depends on the time, such as `TTL`, because the log's clock advances only with entries. **The
+//!   other reads of its run then go through the log too**, or they would overtake it. A *run* is the requests that one
+//!   connection has submitted together.
+//!
+//! The library's own reads are not used. The library numbers reads like entries, and remembers forever each number that
+//! no slot has decided. So its state would grow with every write after the first read.
 //!
 //! Source: the guide of the crate `quepaxa` on reads, and its proof of them.
 
@@ -42,8 +47,8 @@ use crate::protocol::wire::strong_message::StrongMessage;
 /// The retransmission interval of a query: many LAN round trips.
 const QUERY_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A TTL that expires within this many milliseconds may already have expired in an entry that another voter proposes
-/// now. So a read of its key goes through the log.
+/// Another voter may propose an entry with a somewhat later time than this voter would. So a key that expires within
+/// this many milliseconds may already have expired in the log, and a read of it goes through the log.
 const EXPIRY_MARGIN_MILLISECONDS: u64 = 1_000;
 
 /// A quorum query in flight, and the reads that wait for it.
@@ -54,26 +59,31 @@ pub(super) struct ReadQuery {
     marks: BTreeMap<Voter, u64>,
     /// When the query was last sent.
     sent_at: Time,
+    /// The query's timeout.
     pub(super) wait: LogWait,
     pub(super) reads: Waiting,
 }
 
 impl Requests {
-    /// Queues a call for the log or for the next query.
+    /// Queues a call at this voter: in `self.writes` if it needs a log entry, and otherwise in `self.reads` for the
+    /// next query.
     pub(super) fn queue_at_voter(
         &mut self,
         cx: &RequestContext<'_>,
         requester: Requester,
         mut call: Call,
     ) {
+        // `goes_to_log` is about this call alone. `needs_run_in_log` is for a read that depends on the time, or that
+        // follows such a read in its run. It takes the run's queued reads with it.
         let (goes_to_log, moves_run_to_log) = match Task::decode(&call.operation) {
             Ok(task) if call.in_order || task.step.is_write() => {
                 self.has_ttls |= task.step.uses_ttl_start();
                 (true, false)
             }
             Ok(task) => (false, self.is_run_logged || depends_on_time(cx, &task, &OnceCell::new())),
-            // Of the calls that are not tasks, only batches of a backup or of late writes go to the log. Anything else
-            // would halt every voter there, so it goes to the query, which refuses it.
+            // Two kinds of calls are not tasks: the data of a restored backup, and late writes. They go to the log. Any
+            // other undecodable call would halt every voter that applied it, so it goes to the query, where
+            // `answer_reads` refuses it.
             Err(_) => {
                 let bytes = &call.operation;
                 (RestoreBatch::decode(bytes).is_some() || LateBatch::decode(bytes).is_some(), false)
@@ -85,9 +95,11 @@ impl Requests {
         if goes_to_log {
             return self.writes.push((requester, call));
         }
+        // The read's node may have given up a write that the log could still apply. The read must then wait until the
+        // log ignores that write (see `terms`).
         if !self.terms.block_reads_until_cutoff(cx, call.author) {
-            // The read has no cutoff to wait for. Drop its term, so that an old term does not void it if it goes to the
-            // log after all.
+            // There is nothing to wait for, so the read no longer needs its `author`, the client's node and its term.
+            // Remove it, because the read may still move to the log, which ignores calls from an ended term.
             call.author = None;
         }
         self.reads.push((requester, call));
@@ -99,8 +111,8 @@ impl Requests {
         }
     }
 
-    /// Moves reads to the log permanently, by marking them `in_order`. If the log ignores their entry and they are
-    /// dispatched again, they must not return to a query, which could reorder them.
+    /// Moves reads to the log's queue, and marks them `in_order` so that they stay there. If the log ignores their
+    /// entry, they are dispatched again. Without that flag they could then go to a query, and be answered out of order.
     fn move_reads_to_log(&mut self, reads: impl IntoIterator<Item = (Requester, Call)>) {
         for (requester, call) in reads {
             match Task::decode(&call.operation) {
@@ -133,7 +145,8 @@ impl Requests {
         self.try_finish_read_query(cx);
     }
 
-    /// Keeps the log catching up to the received marks, and resends the query to silent voters if that is due.
+    /// Resends the query to the voters that have not answered, if that is due. Also tells the log again about the marks
+    /// received so far, as `receive_mark` does, so that it keeps catching up to them.
     pub(crate) fn retry_read_query(&mut self, cx: &mut RequestContext<'_>) {
         let Some(query) = &self.read_query else { return };
         query.marks.values().for_each(|mark| cx.log.record_peer_slots(cx.hard_state, *mark));
@@ -177,8 +190,8 @@ impl Requests {
             cx.state.counters_mut().messages_refused += 1;
             return;
         }
-        // The proposer of a slot below the mark may be stuck. Count this voter as behind, so that it finishes that slot
-        // itself if necessary.
+        // The read may have to wait for the slots below the mark, and the proposer of one of them may be stuck. Tell
+        // the log that another voter is ahead, so that this voter finishes that slot itself if necessary.
         cx.log.record_peer_slots(cx.hard_state, mark);
         let query = self.read_query.as_mut();
         if let Some(query) = query.filter(|query| query.number == number) {
@@ -193,7 +206,8 @@ impl Requests {
         let (Some(query), Some(group)) = (&self.read_query, cx.log.group()) else {
             return;
         };
-        // The library's configurations match the applied state only if every delivered slot is applied.
+        // The library's configurations reflect all slots that it has delivered. They match this voter's applied state
+        // only once it has applied all of those slots.
         let is_fully_applied = group.slots_delivered() == applied;
         if !is_fully_applied
             || !cx.log.follows(cx.hard_state)
@@ -213,8 +227,8 @@ impl Requests {
         }
     }
 
-    /// Serves reads from the local store, each run from one state. A run that has come to depend on the time goes to
-    /// the log instead.
+    /// Answers reads from the local store. All reads of one run see the same state. If one of them depends on the time
+    /// by now, the whole run goes to the log instead.
     pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
         let (wall, store) = (cx.hard_state.ledger.wall, cx.state.store());
         let safe_after = OnceCell::new();
@@ -230,6 +244,7 @@ impl Requests {
                 for (index, ((requester, call), task)) in
                     (run_start..).zip(run.iter().zip(run_tasks))
                 {
+                    // Prefetch the keys of the next `GROUP` reads together, so that their cache misses overlap.
                     if index >= prefetched_end {
                         let next_tasks = tasks[index..].iter().take(GROUP).flatten();
                         store.prefetch_keys(next_tasks.filter_map(Task::first_key));
@@ -247,8 +262,11 @@ impl Requests {
     }
 }
 
-/// Whether a read's answer could differ if the log's clock were current. `safe_after` caches the time beyond which a
-/// deadline has certainly not been reached, or `None` if too few clocks are known to tell.
+/// Whether a read's answer could differ if the log's clock were current. That clock, `wall`, has not moved since the
+/// last entry.
+///
+/// `reachable_until` caches, across calls, the latest deadline that may have passed by now. It contains `None` if too
+/// few voters' clocks are known to tell. Any deadline may have passed then.
 fn depends_on_time(
     cx: &RequestContext<'_>,
     task: &Task<'_>,
@@ -264,8 +282,8 @@ fn depends_on_time(
     };
     let depends_on_ttl = || {
         let mut deadlines = task.stored_keys().filter_map(|key| store.reader().deadline(&key));
-        // A deadline up to `wall` has passed for good. A later one matters if the read reports it or it may have
-        // passed.
+        // A deadline up to `wall` has passed on the log's clock too, so it makes no difference. A later one matters if
+        // the read reports the remaining time, or if the deadline may have passed by now.
         deadlines
             .any(|deadline| deadline > wall && (task.step.reads_ttl() || may_be_reached(deadline)))
     };

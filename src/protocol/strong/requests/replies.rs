@@ -9,8 +9,9 @@ use crate::protocol::wire::ticket::Ticket;
 /// Beyond this size, all replies are dropped. A repeated write is then answered with `UNKNOWN`.
 const BYTES_MAX: usize = 32 << 20;
 
-/// A cache of replies, keyed by the ticket's sender, incarnation and number. The reply to a write that has set a
-/// relative TTL is stored with that TTL's start.
+/// A cache of replies, keyed by the ticket's sender, incarnation and number. If the write has set a relative TTL, the
+/// time from which that TTL counts is stored too. A repeated reply needs it to check that the TTL did not start too
+/// early (`leases`).
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
     by_ticket: BTreeMap<(u64, u64, u64), (Outcome, Option<WallTime>)>,

@@ -1,8 +1,11 @@
-//! *Stages* an entry that the links cannot take at once: sends it to the voters' memory before it is proposed, so that
-//! no slot waits for its bytes.
+//! Sends a large log entry to the voters' memory before it is proposed. This is called *staging*.
 //!
-//! The entry travels by large-value transfers. Its *outline* lists the parts that they carry. Each offer of it to a
-//! voter has a *receipt*, which is open while the transfer runs, and confirmed once the voter has all parts.
+//! If an entry were proposed while its bytes still had to cross slow links, its slot would stay undecided for that
+//! long, and delay the slots behind it. A staged entry gets its slot only when a majority has the bytes.
+//!
+//! The entry travels by large-value transfers (`protocol::transfer`), which split it into parts. Its `Outline` lists
+//! those parts. Offering it to a voter returns a `Receipt`, which is *open* while that transfer runs, and *confirmed*
+//! once the voter has all parts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,11 +18,12 @@ use crate::protocol::model::time::Time;
 use crate::protocol::strong::log::linked_voters;
 use crate::protocol::transfer::{Kind, Outline, Receipt, VALUE_BYTES_MIN};
 
-/// The pause before an unconfirmed entry is offered again while nothing moves.
+/// How often staging checks whether its transfers have stalled. If they have, it offers the entry again to the voters
+/// that have not confirmed it.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The voters that had not confirmed an entry when it was proposed. Later entries do not wait for them while that
-/// transfer runs.
+/// The voters that were still receiving a staged entry when it was proposed, each with that entry's receipt. While the
+/// receipt is open, later entries do not wait for that voter, so one slow link does not delay every entry.
 pub(super) type Stragglers = BTreeMap<NodeId, Receipt>;
 
 /// An entry on its way to the voters.
@@ -31,14 +35,18 @@ pub(super) struct Staging {
     began: Time,
     /// When to check next whether the transfers have stalled.
     retry_at: Time,
-    /// The deadline for the remaining voters, set once a majority has the entry.
+    /// The time after which the entry is proposed even if some voters still lack it. It is set once a majority has the
+    /// entry.
     ready_at: Option<Time>,
 }
 
 impl Staging {
-    /// Starts staging an entry. Returns `None` if transfers are not in use, the entry is below `VALUE_BYTES_MIN`, or
-    /// the links to a majority can take it at once. A link can if the entry and this voter's undecided small entries
-    /// together fit into half of its transfer window.
+    /// Starts staging an entry. Returns `None` if it should be proposed directly: transfers are not in use, the entry
+    /// is below `VALUE_BYTES_MIN`, or the links to a majority have room for it.
+    ///
+    /// A link has room if the entry and `undecided_small_bytes` together fit into half of the bytes that transfers may
+    /// have in flight on it. `undecided_small_bytes` is the size of the small entries that this voter has proposed and
+    /// that are not decided yet.
     pub(super) fn begin(
         cx: &RequestContext<'_>,
         entry: &Bytes,
@@ -70,7 +78,8 @@ impl Staging {
         self.outline
     }
 
-    /// Whether the entry is on its way to a voter, or a majority has it.
+    /// Whether staging is making progress, so that the entry's requests should not time out: the entry is on its way to
+    /// a voter, or a majority has it already.
     pub(super) fn is_moving(&self, cx: &RequestContext<'_>) -> bool {
         let is_sent = |voter| cx.state.transfers().is_sending_to(voter, cx.now);
         self.ready_at.is_some()
@@ -79,8 +88,9 @@ impl Staging {
 
     /// Offers the entry to the voters that lack it. Returns whether it is time to propose it.
     ///
-    /// A voter's clients wait while it lacks a decided entry. So once a majority has the entry, the other voters get as
-    /// much time again as the majority has needed.
+    /// A majority is enough to decide the entry. But a voter that lacks a decided entry cannot apply it, and its
+    /// clients wait meanwhile. So once a majority has the entry, the other voters get the same time again: if the
+    /// majority took 2 s, the entry is proposed after at most 4 s.
     pub(super) fn advance(
         &mut self,
         cx: &mut RequestContext<'_>,

@@ -1,16 +1,19 @@
-//! This node's term, and the cutoffs that it must propose as a voter. Both exist from wire level 28.
+//! Keeps a write from taking effect long after its client was told `UNKNOWN`. This exists from wire level 28.
 //!
-//! The consensus library cannot withdraw an entry, so a write could take effect long after its client was told
-//! `UNKNOWN`. To prevent that, each request carries its *author*: the client's node, with that node's *term*. The
-//! ledger keeps the highest term of each node, its *cutoff*, and the log ignores a write whose term is below that. A
-//! node raises its own term when it *gives up* a write, and the voters raise it when the node goes down.
+//! The consensus library cannot withdraw an entry, so the log must ignore such a write when it is decided. For that,
+//! each request carries an `Author`: the client's node, and that node's current term. The ledger stores the highest
+//! term that the log has seen of each node, which is the node's cutoff. The log ignores a write whose term is below the
+//! cutoff. A node raises its own term when it gives up a write, that is, answers it with `UNKNOWN`. The voters raise
+//! the term of a node that goes down.
 //!
-//! Example: a node gives up `SET x 1` in term 0, and its client sends `GET x` in term 1. That read must wait until the
-//! cutoff is 1. Otherwise the `SET` could still apply after the read had missed it.
+//! Example: node A gives up `SET x 1` in term 0, and its client then sends `GET x` in term 1. That read must wait until
+//! A's cutoff is 1. Otherwise the `SET` could still apply after the read had missed it.
 //!
-//! Applying a write raises the cutoff of its node to the write's term. But a read takes no slot, and a node that is
-//! down sends nothing. In those cases a voter proposes an entry that only raises cutoffs. If that entry does not
-//! commit, as when the voter's disk hangs, it asks the other voters to propose one.
+//! Applying a write raises its node's cutoff to the write's term. But a read normally bypasses the log, and a node that
+//! is down sends nothing. In those cases a voter proposes an entry that only raises cutoffs. If reads wait too long for
+//! that entry, as when the voter's disk hangs, the voter asks the other voters to propose one.
+//!
+//! `Terms` tracks this node's own term and, at a voter, the cutoffs that it has yet to propose.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,15 +32,16 @@ use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::ticket::Ticket;
 
-/// How long this voter waits for its links after it has restarted, or has learned that it was counted as down itself.
-/// Only then does it propose cutoffs for the nodes that still have no link.
+/// How long a voter waits before it proposes cutoffs for nodes without a link, after it has restarted or was itself
+/// counted as down. Its links may just not be up again yet.
 const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// The most nodes that a member remembers as down. A non-voter never proposes their cutoffs, so its list could
 /// otherwise grow without bound.
 const DOWN_MAX: usize = 16 * CUTOFFS_MAX;
 
-/// How long reads wait for a cutoff before the other voters are asked, and between repeats: many commits on a LAN.
+/// How long reads wait for a cutoff before this voter asks the others to propose it, and between repeats of that
+/// request. It is enough for many commits on a LAN.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Distinguishes a `CutoffRequest` from the consensus library's messages.
@@ -62,42 +66,42 @@ impl CutoffRequest {
 pub(crate) struct Terms {
     /// The term of the requests that this node sends now.
     own_term: Term,
-    /// The terms of the reads that wait at this voter, where they are above their node's cutoff.
+    /// For each node whose reads wait at this voter, the term that its cutoff must reach before they are answered.
     awaited_by_reads: BTreeMap<SenderId, Term>,
     /// When those reads began to wait, or when their cutoffs were last requested from the other voters.
     awaited_since: Option<Time>,
-    /// The terms that other voters' reads wait for.
+    /// The cutoffs that other voters have asked this one to propose, in a `CutoffRequest`.
     requested_by_voters: BTreeMap<SenderId, Term>,
-    /// The nodes that are down, each with the term that cuts it off.
+    /// The nodes that are down, each with the cutoff to propose for it.
     down: BTreeMap<SenderId, Term>,
     /// When this node last restarted, or learned that the voters had counted it as down.
     reconnected_at: Option<Time>,
     /// Whether this voter has restarted, and has yet to find out who is down.
     has_restarted: bool,
-    /// This voter's number for the last entry with cutoffs that it has proposed.
+    /// The number of the last entry that this voter proposed only to raise cutoffs.
     pub(super) last_cutoff_entry: Option<u64>,
 }
 
 impl Terms {
     /// Returns this node's id and current term, for the requests and entries that it sends now.
     ///
-    /// Terms exist from wire level 28, so below that this returns `None`. The exception is a voter whose reads wait for
-    /// a cutoff. Only an entry with an author can carry that cutoff, and a read with a term shows that the cluster has
-    /// reached the level.
+    /// Returns `None` below wire level 28, which has no terms. The exception is a voter at which reads wait for a
+    /// cutoff. Such a read has a term, so the cluster has reached level 28 even if this voter has not learned that yet.
+    /// And the voter needs an author, because an entry without one cannot carry cutoffs.
     pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Option<Author> {
         self.adopt_cutoff(cx.state, &cx.hard_state.ledger);
         let uses_terms = cx.state.level().get() >= LEVEL_28 || !self.awaited_by_reads.is_empty();
         uses_terms.then(|| Author::new(cx.state.config().node, self.own_term))
     }
 
-    /// Raises this node's term to its cutoff in a ledger, which is its own or a peer's. The log would ignore requests
-    /// in any lower term.
+    /// Raises this node's term to the cutoff that `ledger` stores for it, because the log would ignore requests in any
+    /// lower term. The ledger may be this node's own or a peer's.
     pub(crate) fn adopt_cutoff(&mut self, state: &Replicated, ledger: &Ledger) {
         self.raise_own_term(state, ledger.cutoff(Ticket::sender_of(state.config().node)));
     }
 
-    /// Raises this node's term to at least `term`. `term.down` is the position in the log at which the voters last
-    /// counted this node as down, so a later one shows that it has been away.
+    /// Raises this node's term to at least `term`. `term.down` is the log position at which the voters last counted
+    /// this node as down. If that has risen, this node has been away, and `RECONNECT_GRACE` begins.
     pub(super) fn raise_own_term(&mut self, state: &Replicated, term: Term) {
         if term.down > self.own_term.down {
             self.reconnected_at = Some(state.now());
@@ -105,17 +109,17 @@ impl Terms {
         self.own_term.advance_to(term);
     }
 
-    /// Moves this node's term past that of a write that was answered with `UNKNOWN`. `author` is the write's, if it had
-    /// one.
+    /// Called when a write was answered with `UNKNOWN`. Raises this node's term above the one in the write's `author`,
+    /// if it had one.
     pub(super) fn give_up(&mut self, author: Option<Author>) {
         if let Some(author) = author {
             self.own_term.give_up(author.term);
         }
     }
 
-    /// If a read's node has given up writes that the log could still apply, delays all reads of this voter until that
-    /// node's cutoff has reached the read's term. Returns whether it did. A read without an `author` is this node's
-    /// own.
+    /// Called for a new read. If the read's node has given up writes that the log could still apply, delays all reads
+    /// at this voter until that node's cutoff has reached the read's term. Returns whether it did. A read without an
+    /// `author` is this node's own.
     pub(super) fn block_reads_until_cutoff(
         &mut self,
         cx: &RequestContext<'_>,
@@ -123,7 +127,8 @@ impl Terms {
     ) -> bool {
         let Author { node, term } =
             author.unwrap_or_else(|| Author::new(cx.state.config().node, self.own_term));
-        // A term without give-ups came from the log, so a quorum read already reflects it and need not wait.
+        // A node raises its term by itself only when it gives up a write. With no give-ups, it has taken the term from
+        // a ledger. That cutoff is then already decided, so the read's quorum query will reflect it.
         let is_ahead = term.give_ups > 0 && term > cx.hard_state.ledger.cutoff(node);
         if is_ahead {
             self.awaited_by_reads.entry(node).or_default().advance_to(term);
@@ -138,8 +143,8 @@ impl Terms {
         !self.awaited_by_reads.is_empty()
     }
 
-    /// Asks the other voters to propose the cutoffs that reads have waited for too long. The message exists from wire
-    /// level 29.
+    /// If reads have waited for `REQUEST_INTERVAL`, asks the other voters to propose the cutoffs that they wait for.
+    /// The message exists from wire level 29.
     pub(crate) fn request_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
         if !self.are_reads_blocked(cx.hard_state) || cx.state.level().get() < LEVEL_29 {
             return;
@@ -169,7 +174,8 @@ impl Terms {
         }
     }
 
-    /// Cancels the cutoff of a peer that was down, unless it has been proposed already.
+    /// Notes that a peer is back, so that this voter no longer proposes to end its term. An entry that is already
+    /// proposed still takes effect.
     pub(crate) fn link_up(&mut self, peer: NodeId) {
         self.down.remove(&Ticket::sender_of(peer));
     }
@@ -181,8 +187,9 @@ impl Terms {
             return;
         }
         let (node, ledger) = (Ticket::sender_of(peer), &cx.hard_state.ledger);
-        // The new term must be above any that the node may have. The node may know of a cutoff in a slot that this
-        // voter has recorded and not yet applied, so place the term after all recorded slots.
+        // The new term must be above any that the peer may be using. Terms compare first by `down`, a log position. The
+        // peer may have adopted a cutoff from a slot that this voter has recorded but not yet applied, so choose a
+        // position after all recorded slots.
         let recorded_end = cx.log.group().map_or(0, |group| group.recorded_end()).max(ledger.slot);
         let (epoch, slot) = ledger.cutoff(node).down.max((ledger.epoch, recorded_end));
         if cx.hard_state.has_group() && self.down.len() < DOWN_MAX {
@@ -198,8 +205,9 @@ impl Terms {
         self.has_restarted
     }
 
-    /// After a restart, counts the members without a link as down. That includes this node, which has no link to
-    /// itself, and so cuts off the writes from before its restart.
+    /// After a restart, counts the members without a link as down, because this voter got no event for those that went
+    /// down meanwhile. That includes this node, which has no link to itself, so the term of its writes from before the
+    /// restart ends too.
     pub(crate) fn mark_unlinked_as_down(&mut self, cx: &RequestContext<'_>, members: Vec<NodeId>) {
         (self.has_restarted, self.reconnected_at) = (false, Some(cx.now));
         members
@@ -236,13 +244,13 @@ impl Terms {
     }
 }
 
-/// Converts as many terms into authors as fit into one entry.
+/// Converts (node, term) pairs into `Author`s, and keeps as many as fit into one entry.
 fn to_authors<'a>(terms: impl Iterator<Item = (&'a SenderId, &'a Term)>) -> Vec<Author> {
     terms.map(|(node, term)| Author { node: *node, term: *term }).take(CUTOFFS_MAX).collect()
 }
 
-/// Removes the terms that the ledger's cutoffs have reached. Outside strong mode it removes all, because the log
-/// applies no write.
+/// Removes the terms that the ledger's cutoffs have reached. Outside strong mode it removes all, because the log then
+/// applies no writes and needs no cutoffs.
 fn drop_reached(terms: &mut BTreeMap<SenderId, Term>, hard_state: &HardState) {
     terms.retain(|node, term| {
         hard_state.is_strong_mode() && *term > hard_state.ledger.cutoff(*node)

@@ -10,7 +10,8 @@ fn call(bytes: usize) -> Call {
     Call::new(vec![0; bytes], Moment::default())
 }
 
-/// A second request arrives just as the first has waited for `REQUEST_TIMEOUT`. Only the first one fails.
+/// Requests are held while the cluster waits for strong mode to start. A second request arrives just as the first has
+/// waited for `REQUEST_TIMEOUT`. Only the first one fails.
 #[test]
 fn held_requests_time_out_in_order() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
@@ -45,7 +46,9 @@ fn held_requests_time_out_in_order() {
     assert!(!requests.needs_poll());
 }
 
-/// Request 1 is returned, so request 2 is too. Request 3 comes after the acknowledgement, and is admitted.
+/// A member that cannot propose a peer's forwarded request returns it unexecuted. Once it has returned request 1, it
+/// returns request 2 as well, so that 2 cannot overtake 1. Request 3 comes after the peer has acknowledged the returns
+/// (`stop_returning`), and is admitted.
 #[test]
 fn a_peers_requests_are_returned_until_it_acknowledges_the_return() {
     let (mut requests, peer) = (Requests::default(), NodeId(2));
@@ -78,7 +81,8 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
     }
 }
 
-/// A message with a large and a small write goes to one voter, and a separate small write to another.
+/// A member forwards a large and a small write in one message to one voter, and a separate small write to another. If a
+/// request of the first message has to be resent, both are, so that they keep their order.
 #[test]
 fn all_requests_of_a_large_message_are_resent_together() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
@@ -90,8 +94,9 @@ fn all_requests_of_a_large_message_are_resent_together() {
     let small =
         forwarded.send(state, Time::START, voters[1], None, vec![(Requester::Internal, call(10))]);
     let [large, small] = [&sent, &small].map(|calls| calls[0].1.ticket.unwrap());
-    // Large and small writes use separate sender ids. Otherwise the log's session would have to list every small write
-    // that overtakes the large one.
+    // Large and small writes get tickets under separate sender ids. Otherwise the log would have to remember the ticket
+    // of every small write that overtakes a slow large one. `oldest` is the first ticket that a sender id still waits
+    // for, so the small write does not wait behind the large one.
     assert!(
         small.oldest == small.number && small.sender != large.sender,
         "a session would list the small write"
@@ -106,14 +111,17 @@ fn all_requests_of_a_large_message_are_resent_together() {
         now: Time::START,
         output: &mut Output::default(),
     };
-    // The first voter refuses only the second request, yet both go to the next voter, in their order.
+    // The first voter replies to only the second request, saying that it has no quorum (`redirect`). Yet both requests
+    // go to the next voter, in their order.
     assert!(forwarded.redirect(cx, voters[0], sent[1].0, &voters));
     let (to, messages) = forwarded.resend(cx, &voters).unwrap();
     assert!(to == voters[1] && messages.eq([sent]));
 }
 
-/// Two voters have both received one run of three reads and another client's read, and each replies to only some of
-/// them.
+/// One client's reads must not see the data go back in time, but two voters may answer from different states.
+///
+/// A client sends three reads together, as run 1, and another client sends one, as run 2. All four are forwarded to the
+/// first voter, and then repeated at the second. Each voter replies to only some of them.
 #[test]
 fn replies_to_one_run_of_reads_count_from_one_voter() {
     use crate::protocol::command::operation::{Answer, Keys, Operation};
@@ -129,25 +137,29 @@ fn replies_to_one_run_of_reads_count_from_one_voter() {
     assert_eq!(forwarded.resend(cx, &voters).unwrap().0, voters[1]);
 
     let reply = Relayed::from(Outcome::answered(Answer::Ok));
-    // The first voter answers the second read of the run. From the second voter, only the other client's read counts
-    // then.
+    // The first voter answers the second read of run 1. The second voter's replies to that run are then ignored, and
+    // only its reply to the other client counts.
     assert!(forwarded.receive(now, voters[0], first + 1, &reply).is_some());
     let accepted =
         [0, 2, 3].map(|offset| forwarded.receive(now, voters[1], first + offset, &reply).is_some());
     assert_eq!(accepted, [false, false, true]);
-    // A voter that is asked now has a state that is new enough for the last read, and too new for the first.
+    // A third voter that is asked now has a state at least as new as the one that the second read saw. That suits the
+    // third read. But the first read must not see newer data than the second, so it keeps waiting for the first voter.
     let repeated = forwarded.resend(cx, &voters).unwrap().1.flatten().map(|(number, _)| number);
     assert_eq!(Vec::from_iter(repeated), [first + 2]);
     assert!(forwarded.receive(now, voters[0], first, &reply).is_some());
 }
 
-/// A write in doubt gets `UNKNOWN` 4.5 s after it arrived, even if it was sent late. The exception is a write that
-/// waited for a transfer for over half of `REQUEST_TIMEOUT`.
+/// A forwarded write without an outcome normally gets `UNKNOWN` 4.5 s after it arrived, even if it was sent late. That
+/// is just before common clients time out and repeat it. `doubt_deadline` returns this early deadline.
+///
+/// The exception is a write that could not be sent for over half of `REQUEST_TIMEOUT`, because it waited for a
+/// large-value transfer. Too little time would remain for it, so it gets the ordinary timeout instead.
 #[test]
 fn a_write_that_waited_long_for_a_transfer_gets_no_early_deadline() {
     let at_ms = |ms| Time::START + Duration::from_millis(ms);
     let client = Requester::Client(Token(0), Time::START);
-    // The arguments are when the write was sent, and when the bytes that it was held for last moved.
+    // The arguments are when the write was sent, and when the transfer that it waited for last made progress, if any.
     assert_eq!(client.doubt_deadline(at_ms(600), Some(at_ms(600))), Some(at_ms(4_500)));
     assert_eq!(client.doubt_deadline(at_ms(4_400), None), Some(at_ms(4_500)));
     assert_eq!(client.doubt_deadline(at_ms(4_400), Some(at_ms(4_400))), None);

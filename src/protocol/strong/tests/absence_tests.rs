@@ -100,8 +100,9 @@ fn a_member_that_restarts_promptly_is_not_left_out() {
     fleet.assert_healthy_in(Strong);
 }
 
-/// Three of five machines crash. The other two switch to strong mode once the operator has left those out or retired
-/// them. If the cluster was strong once, that takes new voters.
+/// Three of five machines crash. The other two switch to strong mode once the operator has left those three out or
+/// retired them. If the cluster was strong once, its voters have lost their quorum, so the two must also choose new
+/// voters.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() {
@@ -268,7 +269,8 @@ fn an_explicit_voter_count_does_not_shrink() {
     assert_eq!(voter_count(&fleet, 0), 5);
 }
 
-/// Members that have shut down cleanly do not count towards a majority, so even fewer servers can retire them.
+/// Members that have shut down cleanly do not count in the majority that retiring needs. So the servers can retire the
+/// visitors even if they are outnumbered.
 #[test]
 fn remaining_members_retire_any_number_of_visitors() {
     for (servers, visitors) in [(3, 3), (1, 3), (2, 5)] {

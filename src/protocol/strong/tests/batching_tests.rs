@@ -1,8 +1,8 @@
 //! Tests of a busy primary, which sends fewer messages (see `batching`).
 //!
 //! After `BUSY_SLOTS` slots in a row, the primary asks only a majority to record a slot, and *skips* the other backups.
-//! It asks all again every `ASK_ALL_INTERVAL_SLOTS` slots. It also delays its decisions to idle backups, for at most `DELAY_MAX`.
-//! None of this may keep a client waiting for long.
+//! It asks all again every `ASK_ALL_INTERVAL_SLOTS` slots. It also waits, for at most `DELAY_MAX`, before it sends a
+//! decision to a backup that has no active clients. None of this may keep a client waiting for long.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use crate::protocol::strong::group::Purpose;
 /// How long a message takes.
 const HOP: Duration = Duration::from_micros(100);
 
-/// Voters with a client at the primary that writes again as soon as it is answered.
+/// A cluster of voters whose primary is kept busy by one client, which writes again as soon as it is answered.
 struct BusyCluster {
     cluster: Cluster,
     primary: usize,
@@ -115,6 +115,8 @@ fn a_failure_in_the_quorum_delays_one_write() {
     let mut busy = BusyCluster::new(3);
     let asked_backup = busy.contacted.borrow()[0];
     busy.drop_messages_to(Some(asked_backup));
+    // The first write waits for `DELAY_MAX`, until the primary also asks the other backup. After that slow slot, the
+    // second write asks both at once. The third asks only the backup that answered.
     let writes = [busy.write(), busy.write(), busy.write()];
     assert_eq!(writes, [(DELAY_MAX + 2 * HOP, 2), (2 * HOP, 2), (2 * HOP, 1)]);
     assert_eq!(busy.skipped(), asked_backup);
@@ -154,8 +156,8 @@ fn a_query_for_copies_releases_delayed_decisions() {
     }
 }
 
-/// Acknowledged writes survive a primary that crashes before it has sent its last decisions, with or without a client
-/// request to trigger their recovery.
+/// Acknowledged writes survive a primary that crashes before it has sent its last decisions. The backups must recover
+/// those decisions both when a client's read needs them and, with `is_idle`, when no request arrives.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn writes_survive_a_primary_that_dies_with_delayed_decisions() {

@@ -188,6 +188,7 @@ impl Cluster {
         }
         let mut recovery = Recovery::of(config.hash_seed, &self.disks[node]);
         if is_damaged {
+            // Tell the shard that records are missing.
             recovery.doubt();
         }
         let (mut shard, append) = recovery.into_shard(config, seed as u32);
@@ -311,6 +312,7 @@ impl Cluster {
                 assert!(shard.state().epoch() >= *epoch);
             }
         }
+        // `tell` is set if the shard wants an `Input::Durable` once these records are synced.
         let sync_token = output.append.tell;
         let pieces: Vec<_> = output.append.pieces().map(<[u8]>::to_vec).collect();
         output.append.check_pieces();
@@ -467,7 +469,8 @@ impl Cluster {
                 if self.shards[sender].is_some() && !self.is_cut(sender, node) {
                     match codec::decode(&frame) {
                         Ok(mut envelope) => {
-                            // A link uses a level that both ends speak.
+                            // A real link uses a wire level that both ends support, so lower the message's level to the
+                            // receiver's highest.
                             let receiver = self.shards[node].as_ref();
                             let max = receiver.map_or(0, |it| it.state().level().supported().max);
                             envelope.version = envelope.version.min(max);

@@ -67,8 +67,8 @@ fn calls_that_share_an_entry_share_their_script() {
     assert!(journal_bytes(&cluster) - before < 100_000, "{}", journal_bytes(&cluster) - before);
 }
 
-/// The two large writes fill the slot, so the second call of the script moves to a later slot. It must still find its
-/// code there, although only the first call carried it.
+/// The two large writes fill the log slot, so the second call of the script moves to a later slot. It must still find
+/// the script's code there, although only the first call carried it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_call_that_waits_for_another_slot_keeps_its_script() {
@@ -86,7 +86,8 @@ fn a_call_that_waits_for_another_slot_keeps_its_script() {
 /// A member's *dialect* is its platform and a fingerprint of how its build runs scripts. While fingerprints differ,
 /// voters could compute different results, so scripts that write are refused.
 ///
-/// The third member gets a build with another fingerprint, is switched off, and then gets a build like the others'.
+/// The third member gets a build with another fingerprint, and is then stopped, which does not end the refusals.
+/// Finally it gets a build with the others' fingerprint.
 #[test]
 fn members_whose_scripts_may_differ_refuse_those_that_write() {
     let mut fleet = super::operator_tests::Fleet::new(3, Some(Mode::Strong));

@@ -1,5 +1,8 @@
 //! Tests a node's diagnosis during a switch that `--consistency` requests. The diagnosis must match which members are
 //! down and whether a write succeeds, and following its advice must complete the switch.
+//!
+//! A `Fleet` is a set of numbered *machines*, each of which runs one node and has its own `--consistency` flag. The
+//! advice in a diagnosis is its `Step`.
 
 use super::operator_tests::Fleet;
 use super::*;

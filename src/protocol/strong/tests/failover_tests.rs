@@ -1,7 +1,9 @@
 //! Tests of client requests during a voter's failure, mostly those that a non-voter forwards.
 //!
-//! A non-voter sends a write in `Forward`, and gets the outcome in `Forwarded`. If the outcome is late, it sends a
-//! *copy* of the write to another voter. The log must apply the write only once.
+//! A non-voter sends a write to a voter in `Forward`, and gets the outcome in `Forwarded`. If the outcome is late, it
+//! sends a *copy* of the write to another voter. The log must apply the write only once.
+//!
+//! The tests delay messages with `TestDelivery::Held`. Such a message arrives only at `release_messages`.
 
 use super::*;
 
@@ -14,7 +16,8 @@ fn cluster_with_non_voter() -> (Cluster, usize, Vec<usize>) {
     (cluster, others[0], voters)
 }
 
-/// Increments a counter once for each expected value in `counts`, and returns the highest latency.
+/// Increments a counter once for each value in `counts`, and checks that the reply is that value. Returns the highest
+/// latency.
 fn max_increment_latency(
     cluster: &mut Cluster,
     node: usize,
@@ -28,9 +31,9 @@ fn max_increment_latency(
     latencies.max().unwrap()
 }
 
-/// One voter falls silent while the non-voter increments a counter. It either exchanges no messages, or proposes the
-/// writes and only its outcomes are held. Another voter answers within 300 ms. Each increment counts once, even if the
-/// other voters restart before the held messages arrive.
+/// One voter falls silent while the non-voter increments a counter. Either all the voter's messages are delayed, or it
+/// still proposes the writes and only its replies are delayed. Another voter must answer within 300 ms. Each increment
+/// counts once, even if the other voters restart before the delayed messages arrive.
 #[test]
 fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
     for (voter_index, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
@@ -66,8 +69,8 @@ fn a_write_fails_over_when_the_link_to_its_voter_ends() {
     }
 }
 
-/// A write to a slow voter is held, and another voter applies its copy. The held message arrives only in eventual mode,
-/// where the slow voter must not apply it again.
+/// A write to a slow voter is delayed, and another voter applies its copy. The original arrives only after a switch to
+/// eventual mode, and the slow voter must not apply it again.
 #[test]
 fn a_copy_that_arrives_after_a_switch_is_not_applied() {
     for voter_index in 0..3 {
@@ -85,7 +88,7 @@ fn a_copy_that_arrives_after_a_switch_is_not_applied() {
     }
 }
 
-/// A voter's incoming messages are held while a key is set and expires. A read there must not return the key.
+/// A voter's incoming messages are delayed while a key is set and expires. A read there must not return the key.
 #[test]
 fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
     let (mut cluster, _, voters) = cluster_with_non_voter();
@@ -126,8 +129,9 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
         let lost = voters[(non_voter + 1) % 3];
         let others = Vec::from_iter(voters.into_iter().filter(|it| *it != lost));
         others.iter().for_each(|it| cluster.disconnect(non_voter, *it));
-        // The other voters lose their links to the non-voter, and so raise its term: the log would ignore a write under
-        // its old term. The non-voter learns the new term through the following write.
+        // Now the non-voter can forward only to `lost`. But the other voters react to the lost links by ending the
+        // non-voter's term, and the log would ignore a write under that term. So first make another write, from which
+        // the non-voter learns its new term.
         cluster.advance(Duration::from_millis(100));
         cluster.write(non_voter, "other", "v");
         cluster.on_strong_messages(move |_, to, message| match message {
@@ -149,9 +153,9 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
     }
 }
 
-/// A write times out with an unknown outcome, because its node's messages are held. After a read at that node, the
-/// write must not take effect any more, even when the messages arrive. No link goes down, so only the read can make the
-/// log end the write's term.
+/// A write times out with an unknown outcome, because its node's messages are delayed. After a read at that node, the
+/// write must not take effect any more, even when the messages arrive. The log ensures that by ending the write's term.
+/// No link goes down here, so only the read can cause that.
 #[test]
 fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
     for node in 0..4 {

@@ -28,8 +28,8 @@ fn setnx(cluster: &mut Cluster, node: usize, key: &str, value: &str) -> Answer {
     }
 }
 
-/// A member crashes after it has received a fence request, but before the fence is durable. It had not replied, so the
-/// writes that it acknowledges after its restart must survive.
+/// A member crashes after it has received a fence request, but before the fence is durable. It has not replied, and
+/// restarts without the fence. The writes that it then acknowledges must survive the switch.
 #[test]
 fn writes_survive_a_crash_between_a_fence_and_its_sync() {
     let mut cluster = three_members();
@@ -119,7 +119,7 @@ enum CrashTarget {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_switch_survives_a_crash_of_the_primary_at_every_step() {
     type Step = fn(&StrongMessage) -> bool;
-    // Each step has a name, and is reached once so many messages have matched its test.
+    // Each step is a name, a count and a predicate. It is reached once that many messages have matched the predicate.
     let steps: [(&str, usize, Step); 6] = [
         ("the first fence is asked for", 1, |message| {
             matches!(message, StrongMessage::Fence { .. })
@@ -139,9 +139,9 @@ fn a_switch_survives_a_crash_of_the_primary_at_every_step() {
     for (step_index, (name, matches_needed, step)) in steps.into_iter().enumerate() {
         for target in [CrashTarget::Driver, CrashTarget::DriverThatRestarts, CrashTarget::Primary] {
             let epoch = crash_at_step(name, matches_needed, step, target);
-            // The epoch must open if the primary returns. While the primary is down, the epoch can open only if the
-            // driver has its `Fenced` reply. The driver has that once it sends `Drain`, at `step_index` 3. `None`
-            // allows either outcome.
+            // The strong epoch must open if the primary returns. While the primary is down, it can open only if the
+            // driver already has the primary's `Fenced` reply. That is certain from `step_index` 3, at which the driver
+            // sends `Drain`. `None` allows either outcome.
             let expected = match target {
                 CrashTarget::Driver => None,
                 CrashTarget::DriverThatRestarts => Some(Epoch(3)),
@@ -362,8 +362,8 @@ fn an_undrained_voter_does_not_answer_from_local_data() {
     cluster.assert_same_log_point();
 }
 
-/// A fenced member rejects gossip from an unfenced one, because the writes that the strong epoch starts with are fixed,
-/// and further cells would make the voters differ. The rejected write merges later, as a late write.
+/// A fenced member rejects gossip from an unfenced one. The fences have fixed the writes with which the strong epoch
+/// starts, and further cells would make the voters' data differ. The rejected write merges later, as a late write.
 #[test]
 fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -376,6 +376,7 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
     cluster.on_drained(TestDelivery::Held);
     let switch_token = cluster.request_switch_without(0, Mode::Strong, &[3]);
     cluster.run_until("the fences", |cluster| cluster.held_messages.len() >= 2);
+    // `messages_gated` counts the rejected messages.
     let before = cluster.shard(1).state().counters().messages_gated;
     // Make node 3 forget the switch, so that it acknowledges and pushes its write.
     let shard = cluster.shards[3].as_mut().unwrap();

@@ -1,8 +1,11 @@
 //! Tests of folding finished origins, on machines that restart, join briefly (*visitors*) and return after an absence.
 //!
-//! Every start gives a node a new origin, which adds an entry to the version vectors and a cell to each counter that it
-//! increments. A *fold* merges the counts of the finished origins, and replaces those origins in the vectors by one
-//! dot, the *fold marker*. A vector's `floor` is 0 until the first fold. No fold may lose or double a write.
+//! Every start gives a node a new origin. That adds an entry to the version vectors, and a cell to each counter that
+//! the node increments. A fold merges those cells of the finished origins into one sum, and replaces the origins in the
+//! vectors by one dot, the *fold marker*. A vector's `floor` is 0 until the first fold, so `floor() > 0` shows that a
+//! node has folded. No fold may lose or double a write.
+//!
+//! A `Fleet` is a test cluster addressed by machine, and each machine runs one node. Most tests use the counter `n`.
 
 #![allow(clippy::disallowed_macros, reason = "prints a failing seed, and figures")]
 
@@ -18,7 +21,8 @@ use crate::protocol::wire::record::Append;
 const SECOND: Duration = Duration::from_secs(1);
 
 impl Fleet {
-    /// An eventual cluster with `--backlog-size 0`.
+    /// An eventual cluster with `--backlog-size 0`. It keeps nothing for retired members, so it collects tombstones and
+    /// folds without waiting for them.
     pub(super) fn without_backlog(size: usize) -> Self {
         Self::with_backlog(size, None, 0)
     }
@@ -56,8 +60,8 @@ impl Fleet {
         assert!(all.iter().all(|it| it.counters().damage + it.counters().quarantined == 0));
     }
 
-    /// Raises a node that has never met a member to the latest wire level, as a server without peers does. The first
-    /// level has no folds.
+    /// Raises a node that has never met a member to the latest wire level, as a server without peers does. Such a node
+    /// is otherwise at the oldest level, which has no folds.
     fn raise_to_latest_level(&mut self, machine: usize) {
         self.cluster.step(self.nodes[machine], |shard, _, _| {
             shard.raise_level(crate::protocol::model::level::LEVEL_MAX)
@@ -75,7 +79,7 @@ impl Fleet {
         append.records
     }
 
-    /// Restores a backup at a machine, and returns the counts of its cells.
+    /// Restores a backup at a machine. Returns how many of its cells were restored, and how many were skipped.
     fn restore(&mut self, machine: usize, backup: &[u8]) -> Restored {
         let (mut cells, mut counts) =
             (VecDeque::from(restore::cells(backup).unwrap()), Restored::default());
@@ -119,7 +123,7 @@ impl Fleet {
 }
 
 /// After 20 restarts and a fold, the version vector and the written keys are as small as without the restarts. The data
-/// stays correct through further restarts, new members and a switch.
+/// stays correct through further restarts, new members and a mode switch.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn restarts_leave_no_trace_in_either_mode() {
@@ -134,7 +138,7 @@ fn restarts_leave_no_trace_in_either_mode() {
         for key in [&b"n"[..], b"s"] {
             assert!(fleet.shard(1).store().live_dots(key).len() <= 4);
         }
-        // The string's list of the writes that it has replaced is short too.
+        // The string's cell lists the dots of the writes that it has replaced (`seen`). That list is short too.
         let (_, _, last_cell) = fleet.shard(1).store().cells_of(b"last").remove(0);
         assert!(last_cell.seen.iter().count() <= 3);
         fleet.restart_together(None);
@@ -183,9 +187,14 @@ fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
     assert_eq!((fleet.read_number(1, "n"), fleet.resyncs()), (200, 0));
 }
 
-/// After many folds, brings back an old backup, an old data directory and a member that the roster has dropped. Returns
-/// the counter `n`, whether a deleted key exists again, and the fleet. There were 17 increments: 5 at restarts, and 12
-/// by visitors.
+/// Lets a cluster fold many times, and then confronts it with three kinds of state from before those folds:
+/// - Machine 0 restores an old backup.
+/// - Machine 1 starts from an old copy of its data directory.
+/// - Machine 3 returns with an offline write, after the roster has forgotten it.
+///
+/// All three have some increments of `n`, and the key `doomed` is deleted after they were taken. Returns the value of
+/// `n`, whether `doomed` exists again, and the fleet. The correct value is 17: 5 increments at restarts, and 12 by
+/// visitors.
 fn reintroduce_old_state(injected_bug: InjectedBug) -> (i64, bool, Fleet) {
     let mut fleet = Fleet::without_backlog(4);
     fleet.restart_and_write(3);
@@ -243,8 +252,12 @@ fn a_recently_retired_member_keeps_what_it_wrote_offline() {
     assert_eq!(fleet.read_number(0, "n"), 105);
 }
 
-/// Two sides of a partition retire each other, write, restart and wait for a fold. By the time they meet again, a side
-/// may have collected its tombstones and merged its counts. No increment may be lost or doubled, and no delete undone.
+/// The two sides of a partition retire each other, write, restart and wait for a fold. By the time they meet again, a
+/// side may have collected its tombstones and merged its counts. No increment may be lost or doubled, and no delete
+/// undone.
+///
+/// `isolated` is the machine that forms one side by itself. The keys `set` and `deleted` are counters, which it
+/// overwrites and deletes during the partition.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn writes_on_both_sides_of_a_split_apply_exactly_once() {
@@ -255,8 +268,8 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
         let mut fleet = Fleet::without_backlog(size);
         let other = (isolated + 1) % size;
         let lines = ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3);
-        // The lines from `strong_from` on go through the log: the cluster switches to strong mode before them, and back
-        // after them.
+        // Before the partition, `isolated` runs these 12 commands. Those from index `strong_from` on go through the
+        // log: the cluster switches to strong mode before them, and back after them. With `None` it never switches.
         let (eventual_lines, strong_lines) = lines.split_at(strong_from.unwrap_or(lines.len()));
         for (lines, mode) in [(eventual_lines, Mode::Strong), (strong_lines, Mode::Eventual)] {
             for line in lines {
@@ -299,8 +312,11 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
     }
 }
 
-/// Machine 2 deletes a key while it is cut off, collects the tombstone, and misses a switch. The delete survives
-/// whether or not the others write before the switch, collect tombstones after it, or stay in strong mode.
+/// Machine 2 deletes `k` while it is cut off, and retires the others so that it can collect the tombstone. The others
+/// then switch to strong mode without it. When it returns, `k` must be deleted everywhere.
+///
+/// In the three cases, the others collect a tombstone of their own after the switch, write before the switch, or stay
+/// in strong mode.
 #[test]
 fn a_left_out_members_collected_delete_survives() {
     let cases =
@@ -331,8 +347,8 @@ fn a_left_out_members_collected_delete_survives() {
         });
         (0..2).for_each(|other| fleet.cluster.connect(2, other));
         fleet.settle();
-        // In eventual mode both sides resync, as after any absence without a backlog. In strong mode machine 0, a
-        // voter, does not. `rebuilds` counts its resyncs.
+        // `rebuilds` counts machine 0's resyncs and joins. In eventual mode it needs one, as after any absence without
+        // a backlog. In strong mode it is a voter, and needs none.
         assert_eq!(
             (fleet.read_number(0, "k"), fleet.shard(0).counters().rebuilds),
             (0, u64::from(!stays_strong)),
@@ -341,8 +357,8 @@ fn a_left_out_members_collected_delete_survives() {
     }
 }
 
-/// Machine 2 is retired, and the others fold the counts of `n`. Its offline `SET` has seen those counts, and must
-/// replace their sum too.
+/// While machine 2 is retired, the others fold the counts of `n` into one sum. Machine 2 still has the separate counts,
+/// and overwrites them offline with a `SET`. When it returns, that `SET` must replace the sum too.
 #[test]
 fn an_offline_write_replaces_a_counter_that_was_folded_meanwhile() {
     let mut fleet = Fleet::without_backlog(3);
@@ -376,8 +392,9 @@ fn two_nodes_that_have_folded_alone_add_up_their_counts() {
     assert_eq!(fleet.read_number(0, "n"), 18);
 }
 
-/// A node goes back to a directory that lacks the key `lost`, folds, and deletes the key `kept`. A backup with both
-/// keys must bring back only `lost`, and must not double the counter.
+/// A node is backed up with the keys `kept` and `lost`. It then starts from an older copy of its directory, which lacks
+/// `lost`. It folds, and deletes `kept`. A restore must bring back only `lost`, which the node has no record of. It
+/// must neither undo the delete nor double the counter.
 #[test]
 fn a_backup_brings_back_what_was_lost_before_a_fold() {
     for mode in [Mode::Eventual, Mode::Strong] {
@@ -395,7 +412,8 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
         assert!(fleet.shard(0).vector().floor() > 0);
         fleet.run_command(0, "del|kept");
         if mode == Mode::Strong {
-            // A restore in strong mode sends the log only the cells that `skip_known` leaves.
+            // A restore in strong mode first drops the cells that the cluster has seen (`skip_known`), and sends the
+            // rest through the log. So check what is left.
             let mut cells = VecDeque::from(restore::cells(&backup).unwrap());
             restore::skip_known(fleet.shard(0).state(), &mut cells, &mut Restored::default());
             let keys = cells.iter().map(|saved| &saved.0.cell.key);
@@ -412,7 +430,7 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
 fn a_backup_of_a_folded_cluster_restores_into_another() {
     let [mut one, mut other] = [2, 3].map(|size| Fleet::new(size, None));
     (0..6).for_each(|_| one.restart_and_write(1));
-    // Other seeds give the second cluster origins that the first has not used.
+    // `serial` seeds the nodes. Changing it gives the second cluster origins that the first has not used.
     other.cluster.serial += 1_000_000;
     other.restart_together(None);
     one.settle();
@@ -473,6 +491,7 @@ fn inject_faults_during_folds(seed: u64) {
                 has_log = true;
                 fleet.cluster.advance(SECOND / 10);
             }
+            // Visitors and snapshots occur only before the first switch, while the cluster has no log.
             4 if !has_log => {
                 fleet.add_and_retire_visitor();
                 count += 1;
@@ -503,7 +522,8 @@ fn inject_faults_during_folds(seed: u64) {
         assert_eq!(fleet.run_command(machine, "scard|s"), Answer::Integer(members.len() as i64));
         let (state, roster) = (fleet.shard(machine).state(), fleet.shard(machine).roster());
         // The vector has at most the 4 members, 8 further origins, the fold marker and the log's origin. The exception
-        // is a side that may be a minority, which postpones its folds.
+        // is a cluster that has just retired so many members that it may be the smaller side of a partition. It
+        // postpones its folds.
         assert!(
             state.vector().len() <= 4 + 8 + 2 || roster.may_be_minority(state.vector().floor())
         );

@@ -39,8 +39,8 @@ fn a_minority_refuses_once_no_more_links_come_up() {
     assert_eq!(cluster.read(0, "k"), None);
 }
 
-/// A restarted non-voter's handshake is delayed. It must hold its write until then, because the voters ignore requests
-/// from an incarnation that they do not know.
+/// A non-voter restarts, and the network delays its handshake. The node must not forward a write before that handshake
+/// has arrived, because the voters ignore requests from an incarnation that they do not know.
 #[test]
 fn a_forwarded_write_does_not_overtake_the_handshake() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -74,7 +74,8 @@ fn a_voter_id_is_not_reused_with_a_fixed_seed() {
     }
 }
 
-/// Node 5 replaces a voter that has been absent for 5 s. It must succeed at once, whichever voter manages the set.
+/// Voter 1 stops. Once it has been absent for 5 s, node 5, the only non-voter, must replace it at the first attempt.
+/// That must not depend on which voter is in charge of changing the voter set.
 #[test]
 fn an_absent_voter_is_replaced_at_the_first_request() {
     for seed in 0..6 {

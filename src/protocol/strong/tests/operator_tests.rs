@@ -17,7 +17,8 @@ pub(super) struct Fleet {
     pub(super) nodes: Vec<usize>,
     /// The flag of each machine's next start.
     pub(super) flags: Vec<Option<Mode>>,
-    /// The start time that each machine reports, if any. The first that a member reports sets its seniority.
+    /// The start time that each machine reports, if any. Members that first reported an earlier time are preferred as
+    /// voters.
     pub(super) started: Vec<u64>,
     /// Whether the nodes have no data directory, so that every stop wipes them.
     in_memory: bool,
@@ -121,7 +122,10 @@ impl Fleet {
 
     pub(super) fn start(&mut self, machine: usize) {
         let address = ([127, 0, 0, 1], 7400 + machine as u16).into();
+        // `directory` is the hash of the data directory's path. Any constant will do.
         let site = Site { address, directory: (!self.in_memory).then_some(1) };
+        // These are the settings of an unpartitioned node that folds at the usual interval, and does not announce how
+        // it runs scripts (`dialect`).
         let launch = Launch {
             site,
             started: self.started.get(machine).copied().map(WallTime),
@@ -151,7 +155,8 @@ impl Fleet {
         self.nodes[machine] = self.new_identity();
     }
 
-    /// Stops a machine as Ctrl-C does: it first tells its peers, so that it no longer counts towards their majorities.
+    /// Stops a machine as Ctrl-C does: it first announces a clean stop. Its peers then count it as resting, and leave
+    /// it out when they count a majority of the running members. The voters' quorum is not affected.
     pub(super) fn shut_down(&mut self, machine: usize) {
         self.cluster
             .step(self.nodes[machine], |shard, now, output| shard.announce_shutdown(now, output));
@@ -210,8 +215,8 @@ impl Fleet {
         assert!(matches!(outcome, Switched::Done { .. } | Switched::Already { .. }), "{outcome:?}");
     }
 
-    /// Asserts that the cluster settles in `mode`, accepts writes at every machine, has the keys of all earlier calls,
-    /// and lists no stopped node as an active member or a voter.
+    /// Asserts that the cluster settles in `mode`, accepts writes at every machine, has the keys that earlier calls of
+    /// this method wrote, and lists no stopped node as an active member or a voter.
     pub(super) fn assert_healthy_in(&mut self, mode: Mode) {
         self.cluster.advance(Duration::from_secs(5));
         for &node in &self.nodes {

@@ -14,9 +14,9 @@ use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::record::Append;
 
-/// Builds a cluster that has switched to strong mode without the partitioned non-voter, node 3. That node has meanwhile
-/// overwritten `count` keys that all nodes have, from `k0` on. The value is "orphan", although such a write normally
-/// merges as a late write.
+/// Builds a cluster that has switched to strong mode without node 3, a non-voter that is cut off. Meanwhile node 3 has
+/// overwritten `count` keys that all nodes have, from `k0` on, with the value "orphan". Despite that value, these
+/// writes normally merge as late writes.
 fn cluster_with_left_out_node(count: usize) -> Cluster {
     cluster_with_late_writes(count, |_| {})
 }
@@ -203,8 +203,8 @@ fn add_orphans(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, ou
     shard.run_strong(shard.state().now(), StrongInput::Joined(orphans.collect()), output);
 }
 
-/// A large batch of orphans, and the records that they were applied (`adopted`), are split into short journal pieces.
-/// Recovery restores the orphans from those.
+/// Many orphans are added at once, and are then all marked as applied (`adopted`). The journal records for both are
+/// split into short pieces, from which a recovery restores the orphans.
 #[test]
 fn very_many_orphans_are_recorded_in_short_journal_pieces() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);

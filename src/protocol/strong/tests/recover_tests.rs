@@ -173,7 +173,7 @@ fn a_survivor_recovers_from_every_step_of_a_switch() {
             (1..3).all(|node| cluster.shard(node).is_superseded() && cluster.holds_key(node, "k"))
         );
     }
-    // Some cases must have caught the survivor behind its fence.
+    // In some cases the survivor must have been fenced for the switch when the others crashed.
     assert!(fenced_cases > 1);
 }
 

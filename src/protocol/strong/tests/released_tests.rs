@@ -23,7 +23,7 @@ fn requests_on_keys_keep_their_replies() {
     let push = |key: &'static str| Request::Push { key: key.into(), elements, end, moment };
     let list = Lists::Push { key: "l".into(), elements: vec!["w".into()], end, present: false };
     let (create, length) = (Operation::Lists(list), Operation::Text(Text::Length("b".into())));
-    // `Request::Push` checks this replica's own copy of the list, so it is refused unless the replica serves locally.
+    // `Request::Push` checks this replica's own copy of the list, so strong mode refuses it, with `Later`.
     let refused_in_strong = Some("Refused(Later)");
     // Each request, its reply, and its reply in strong mode if that differs.
     let cases = [
@@ -48,6 +48,7 @@ fn requests_on_keys_keep_their_replies() {
         (push("l"), "OutOfMemory", refused_in_strong),
         (Request::Delete(&[b"b"]), "Written 1", None),
     ];
+    // Node 0 is a voter in strong mode, and node 3 is not.
     for (is_strong, node) in [(false, 0), (true, 0), (true, 3)] {
         let mut cluster =
             Cluster::new(4, if is_strong { strong_with_voters::<3> } else { default_config });

@@ -13,8 +13,8 @@ use crate::protocol::command::operation::{
 use crate::protocol::model::cell::KEY_BYTES_MAX;
 use crate::protocol::strong::requests::{Requester, WAITING_MAX};
 
-/// A slot may write more than fits into one journal piece (see `Cluster::disks`), and a restarted voter recovers all of
-/// it. Calls beyond the slot's byte limit move to a later slot.
+/// One slot may write more than fits into one atomic append to the journal (see `Cluster::disks`), and a restarted
+/// voter still recovers all of it. Writes that exceed the slot's byte limit move to a later slot.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_large_slot_survives_a_restart() {
@@ -275,7 +275,8 @@ fn writes_behind_an_unknown_outcome_are_refused() {
 }
 
 /// Submits 20 pipelined pushes to a list that is named after the node. Each value begins with its number. The first
-/// nearly fills a log entry, so the pushes that do not fit are small and could overtake it.
+/// value nearly fills a log entry, so the pushes that do not fit beside it form a small entry, which could overtake the
+/// large one.
 fn submit_pipelined_pushes(cluster: &mut Cluster, node: usize) -> Vec<Token> {
     let key = format!("list{node}");
     let mut output = Output::default();
@@ -348,8 +349,8 @@ fn one_wrong_clock_does_not_affect_expiry() {
     }
 }
 
-/// With a full queue, refusing a request is cheap, because the queue is recounted only once per poll interval. All held
-/// requests run when the switch ends.
+/// When the queue of waiting requests is full, refusing a further one is cheap, because the queue is recounted only
+/// once per poll interval. All waiting requests run when the switch ends.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn refusing_very_many_requests_is_cheap() {

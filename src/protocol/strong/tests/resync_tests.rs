@@ -183,8 +183,9 @@ fn a_member_that_resyncs_often_does_not_wait_longer() {
     }
 }
 
-/// Node 3 joins a full copy, which makes its offline write an orphan. Its disk then loses the record of that join,
-/// after the other members have had time to learn of it. After the restart, the node must find the orphan again.
+/// Node 3 has an offline write and misses a switch. When it returns, it joins a full copy, which makes that write an
+/// orphan. Its disk has stopped syncing, so the other members learn of the join, but the restart loses its record. The
+/// node must then find the orphan again.
 #[test]
 fn a_crash_after_a_join_loses_no_orphan() {
     let mut cluster = Cluster::at_level_23();
@@ -192,6 +193,7 @@ fn a_crash_after_a_join_loses_no_orphan() {
     cluster.write(3, "k", "offline");
     assert_eq!(cluster.switch_without(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "newer");
+    // Delay the full copy until node 3's disk is stuck.
     cluster.network = Box::new(|_, to, envelope| match envelope.message {
         Message::Delta { .. } if to == 3 => TestDelivery::Held,
         _ => TestDelivery::Arrives,

@@ -6,7 +6,7 @@ use super::*;
 const SLOW_LATENCY: Duration = Duration::from_secs(2);
 const LAN_LATENCY: Duration = Duration::from_millis(1);
 
-/// Sets the latency of all links and reports it, as the server does.
+/// Sets the one-way latency of all links (`hop`), and reports the new round trip to the shards, as the server does.
 fn set_latency(cluster: &mut Cluster, latency: Duration) {
     cluster.hop = latency;
     cluster.report_round_trip(2 * latency);

@@ -2,10 +2,12 @@
 //! first voters.
 //!
 //! The voter that *drives* a switch first fences all members, so that they stop writing. The voters then *drain*: they
-//! fetch all writes, and report `Drained`. Many tests stall a switch by holding those reports.
+//! fetch all writes, and report `Drained`. Many tests stall a switch by delaying or losing those reports
+//! (`on_drained`).
 //!
 //! In a bootstrap, the *initiator* proposes the voters with `Found`. Members consent with `Founded`, and `Unfound`
-//! cancels the proposal.
+//! cancels the proposal. `bootstrap_group` bootstraps by a switch to strong mode. With `Mode::Eventual` it then
+//! switches back, which leaves the cluster in epoch 2.
 
 use super::*;
 use crate::protocol::command::operation::{Ends, Mode};
@@ -47,8 +49,8 @@ fn a_huge_counter_does_not_beat_a_later_epoch() {
     cluster.assert_all_show("k", "eventual");
 }
 
-/// If voters hold different cells under the same dots, and no majority agrees, the switch is aborted. If only one voter
-/// differs, the switch may still open the epoch, and that voter then resyncs from the others.
+/// If voters store different cells under the same dots, and no majority agrees, the switch is aborted. If only one
+/// voter differs, the strong epoch may still begin, and that voter then resyncs from the others.
 #[test]
 fn different_fingerprints_abort_a_switch() {
     for corrupted in [&[0usize, 1][..], &[1]] {
@@ -252,8 +254,8 @@ fn a_primary_that_is_gone_can_be_left_out() {
     assert_eq!(cluster.read(node, "other").as_deref(), Some("without it"));
 }
 
-/// Only an identical request shares the outcome of a switch in progress. A dry run, or a request that leaves out
-/// different members, is refused with the reason.
+/// A second request waits for a switch in progress and gets its outcome only if the two requests are identical. A dry
+/// run, or a request that leaves out different members, is refused with the reason.
 #[test]
 fn only_an_identical_request_shares_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -279,8 +281,9 @@ fn only_an_identical_request_shares_a_switch() {
     }
 }
 
-/// Messages that claim another node's voter id are ignored. Otherwise the receiver would pass their huge record number
-/// on in a handshake, and the real voter would conclude that it has lost records.
+/// Messages that claim another node's voter id are ignored. A voter's messages carry the number of its last record, and
+/// the forged ones claim a huge number. If the receiver believed it, it would report that number to the real voter in a
+/// handshake, and that voter would conclude that it has lost records.
 #[test]
 fn a_member_cannot_impersonate_a_voter() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
@@ -577,7 +580,8 @@ fn a_cancelled_bootstrap_does_not_block_the_next() {
 }
 
 /// Node 0's bootstrap times out, and the others miss its cancellation. Node 3 then requests the switch, and must not
-/// resume that bootstrap. If it did, node 0 would cancel the voter set that the others have consented to.
+/// resume that bootstrap. Node 0 has given that bootstrap up, and would cancel it again after the others had consented
+/// to its voter set.
 #[test]
 fn only_its_initiator_resumes_a_bootstrap() {
     let mut cluster = Cluster::new(4, default_config);

@@ -58,8 +58,8 @@ fn slots_are_kept_for_a_slow_voter_only_within_the_tail_budget() {
 }
 
 /// The voter has stopped following the log and gets no state transfer (`Install`), so it cannot truncate its tail. It
-/// takes no more slots once all tails together are twice the tail budget. The other shards have one and a half times
-/// the budget, which leaves half of it for this log.
+/// must stop taking slots once all tails of its node together reach twice the tail budget. The other shards' tails take
+/// 1.5 times the budget, so this log's tail stops growing at half the budget.
 #[test]
 fn a_non_following_voter_stops_when_the_nodes_tails_are_twice_their_budget() {
     let (mut cluster, slow) = memory_limited_cluster(TAILS_BYTES_MAX / 10);

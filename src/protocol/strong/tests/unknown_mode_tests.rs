@@ -2,14 +2,14 @@
 
 use super::*;
 
-/// A member that has missed the end of strong mode must not answer a request for it with `Already`. It switches the
-/// cluster back instead.
+/// Node 2 has missed the switch from strong to eventual mode, and is asked for strong mode. It must not answer
+/// `Already` from its outdated knowledge, but switch the cluster back.
 #[test]
 fn a_switch_request_is_not_answered_from_a_stale_mode() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "v");
     cluster.converge();
-    // Node 2 hangs, so all messages to it are held.
+    // Node 2 hangs, so all messages to it are delayed until `release_messages`.
     cluster.network =
         Box::new(|_, to, _| if to == 2 { TestDelivery::Held } else { TestDelivery::Arrives });
     assert_eq!(cluster.switch(0, Mode::Eventual), Switched::Done { epoch: Epoch(2) });

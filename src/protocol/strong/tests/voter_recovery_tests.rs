@@ -1,7 +1,7 @@
 //! Tests recovery after a cluster's only voter loses its records.
 //!
-//! That voter, the *initiator*, fences all members, fetches their data and begins a new log. See
-//! `voters::voter_recovery`.
+//! That voter, the *initiator*, asks all members to stop writing (a *fence*) and to *consent* to a new log. It then
+//! fetches their data and begins that log. See `voters::voter_recovery`.
 
 use super::*;
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
@@ -38,6 +38,7 @@ fn assert_recovered(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
 fn assert_recovered_allowing_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
     cluster.run_until("a voter", |cluster| cluster.has_following_voter());
     cluster.run_until("all members enter the new epoch", |cluster| {
+        // `is_filling` means that the shard is resyncing.
         let has_entered = |shard: &Shard| shard.state().epoch() > old_epoch && !shard.is_filling();
         cluster.shards.iter().flatten().all(has_entered)
     });
@@ -333,6 +334,7 @@ fn a_member_that_knows_other_voters_rejects_the_new_group() {
         assert_eq!(cluster.read(node, "k").as_deref(), Some("acknowledged"));
         assert_eq!(cluster.shard(node).orphans().count(), 0);
     }
+    // `Strangers` reports members whose log cannot merge with the node's own.
     let reports_split =
         |(_, event): &(NodeId, StrongEvent)| matches!(event, StrongEvent::Strangers { .. });
     assert!(cluster.events.iter().any(reports_split));

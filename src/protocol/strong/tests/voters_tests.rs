@@ -45,9 +45,10 @@ fn announced_voter_sets(output: &Output) -> Vec<(NodeId, BTreeMap<Voter, NodeId>
     announced.collect()
 }
 
-/// One slot may both remove a member's old voter id and add its new one. A peer that adopted the ledger between the two
-/// entries would ignore later ledgers of the same slot, and never learn that it votes. So handshakes are sent once,
-/// after the whole slot has been applied.
+/// One slot may have two entries: one removes a member's old voter id, and the next adds its new one. Handshakes carry
+/// the ledger, and a peer adopts only one ledger per slot. If the member got a handshake from between the two entries,
+/// it would ignore the complete ledger, and never learn that it votes. So handshakes are sent once, after the whole
+/// slot has been applied.
 #[test]
 fn handshakes_never_announce_a_half_applied_slot() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
@@ -113,7 +114,7 @@ fn concurrent_additions_do_not_exceed_the_voter_count() {
 }
 
 /// If the primary fails, a removed voter may be the only one with records of the last slots that it voted on. So it is
-/// not released until a majority of the current voters has applied those slots. Until then, `settled_voters` is empty.
+/// needed until a majority of the current voters has applied those slots. Until then, `settled_voters` is empty.
 #[test]
 fn a_removed_voter_is_needed_until_a_majority_has_applied_its_slots() {
     let mut cluster = Cluster::new(3, strong_with_voters::<1>);
@@ -135,6 +136,9 @@ fn a_removed_voter_is_needed_until_a_majority_has_applied_its_slots() {
     assert!(first_slot > 0);
     let others: Vec<Voter> =
         strong.hard_state.ledger.voter_set.keys().copied().filter(|voter| *voter != own).collect();
+    // `first_slot` is the first slot of the present voter set. Each case gives the number of slots that the two other
+    // voters have applied, and the expected number of settled voters. Node 0 has applied all, so one more voter makes a
+    // majority.
     for (applied, expected) in
         [([first_slot - 1; 2], 0), ([first_slot - 1, first_slot], 3), ([first_slot; 2], 3)]
     {
@@ -165,8 +169,9 @@ fn an_absent_voter_is_replaced() {
     assert_eq!(voter_count(&cluster, 2), 3);
 }
 
-/// No replacement is proposed without a quorum. It would be decided as soon as one more voter returned, and might
-/// remove that very voter. The log would then wait for the voters that stay down.
+/// No replacement is proposed without a quorum. Here voters 1 and 2 stop, and node 3 could replace one of them. Then
+/// node 3 stops, and one of the two returns. A pending proposal would be decided at that moment, and might replace the
+/// returning voter by node 3. Two of the three voters would be down again, and the writes below would hang.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn no_voter_is_replaced_without_a_quorum() {
@@ -356,8 +361,9 @@ fn the_records_of_the_log_are_exported_in_short_journal_pieces() {
     }
 }
 
-/// The checkpoint that truncates the log includes the slots in flight, and so may span several journal pieces, which
-/// form one atomic *unit*. A voter recovers either the previous records or the whole checkpoint.
+/// A voter truncates its consensus records by replacing them with a *checkpoint*. That includes the slots in flight,
+/// and so may span several journal pieces, which form one atomic *unit*. After a crash, the voter recovers either the
+/// previous records or the whole checkpoint.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_large_checkpoint_is_recovered_atomically() {
@@ -438,12 +444,16 @@ fn a_candidate_does_not_follow_the_log() {
     assert_eq!(cluster.read(candidate, "k").as_deref(), Some("2"));
 }
 
-/// Which backup `restores_old_voters` stops, by its position in that function's list.
+/// The values for `lost_position` in `restores_old_voters`: it stops either the backup that campaigns, or another one.
 const CAMPAIGNER: usize = 0;
 const OTHER_BACKUP: usize = 1;
 
-/// The campaigner itself is replaced, at any point of its campaign. Or another backup is replaced while the campaign's
-/// first entry is delayed.
+/// A voter *campaigns* to become primary: it proposes a log entry, and after applying that, a reconfiguration that
+/// lists all voters. If a voter is replaced while those messages are delayed, they must not bring back the old voter
+/// set.
+///
+/// First the campaigner itself is replaced, after any part of its campaign. Then another backup is replaced while the
+/// campaign's first entry is delayed.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_delayed_campaign_does_not_restore_old_voters() {
@@ -459,8 +469,8 @@ fn known_fault_a_voter_falls_silent_as_it_reconfigures_and_another_is_replaced()
 
 /// Returns whether a delayed campaign for primary brings back an old voter set.
 ///
-/// A voter's consensus messages are held from `milliseconds` into its campaign. They arrive after the backup at
-/// `lost_position` has been stopped and replaced by node 5.
+/// One backup campaigns. From `milliseconds` into its campaign, the network delays all its consensus messages. They
+/// arrive only after the backup at `lost_position` has been stopped and replaced by node 5.
 fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
     let mut cluster = Cluster::partly_started(6, 5, strong_with_voters::<5>);
     cluster.write(0, "k", "0");
@@ -468,7 +478,7 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
     cluster.start(5);
     cluster.advance(Duration::from_secs(3));
     let mut backups = Vec::from_iter((0..5).filter(|node| !cluster.shard(*node).is_primary()));
-    // The voter with the lowest id manages the voter set and must keep running, so sort it last.
+    // The voter with the lowest id is the *manager*, which replaces lost voters. It must keep running, so sort it last.
     backups.sort_by_key(|node| std::cmp::Reverse(cluster.shard(*node).strong_status().voter));
     let (campaigner, lost, witness) = (backups[CAMPAIGNER], backups[lost_position], backups[2]);
     let hold_campaigner_messages = |cluster: &mut Cluster| {

@@ -1,17 +1,17 @@
 //! Bootstraps the first *group* (a log with its voters).
 //!
 //! Two members might each propose a group, and two logs can never merge. So a group begins only when all active members
-//! have durably consented, except those that the switch leaves out. A member consents to one proposal until its
-//! *initiator*, the member that made it, cancels it. An initiator that learns of a competing proposal with a smaller id
-//! cancels its own, so only one is left.
+//! have durably consented to it, except those that the mode switch leaves out. A member consents to one proposal at a
+//! time, and is bound until the proposal's *initiator*, the member that made it, cancels it. An initiator that learns
+//! of a competing proposal with a smaller id cancels its own, so only one is left.
 //!
-//! An unfinished proposal is *resumed* by asking for the consents again. Only its initiator does that, unless the
-//! initiator is no longer a member or is left out. If two members drove one proposal, one could cancel it while the
-//! other begins its log.
+//! A proposal may be left unfinished, as when its initiator restarts. It is then *resumed*, by asking for the consents
+//! again. Only the initiator does that, unless it is no longer a member or is left out. If two members worked on one
+//! proposal, one could cancel it while the other begins its log.
 //!
-//! A member may thus still be bound by an earlier consent when a new proposal comes. It then sends that consent to the
-//! earlier initiator again. That initiator resumes its proposal, repeats the cancellation, or sends a handshake if the
-//! log has begun.
+//! Suppose that B proposes a group, but C is still bound to an earlier proposal of A. C cannot withdraw that consent,
+//! so it sends it to A again, as a reminder. A then resumes its proposal, or repeats its cancellation, or sends a
+//! handshake if its log has begun.
 //!
 //! The messages keep their released names: `Found` proposes a group, `Founded` consents and `Unfound` cancels.
 
@@ -73,9 +73,10 @@ impl Voters {
                 let wanted =
                     order.voters.map_or(cx.state.config().voters, |voters| voters as usize);
                 let mut nodes = choose_voters(cx.view(), &members, wanted);
-                // `initiator_of` searches only the voters, so this node must be one of them. A member that is not
-                // chosen normally forwards the request instead. It gets here only if the request was forwarded to it by
-                // a member with a different roster.
+                // This node must be one of the voters, because `initiator_of` searches only those. Normally it is,
+                // because a member that would not be chosen forwards the switch request instead of starting a
+                // bootstrap. But the member that forwarded the request to this node may have chosen from a different
+                // roster.
                 if !nodes.contains(&cx.state.config().node) {
                     nodes.pop();
                     nodes.push(cx.state.config().node);
@@ -172,6 +173,8 @@ impl Voters {
         peer: NodeId,
         id: [u8; 16],
     ) {
+        // Whether this node itself consents to `id`. If it is the initiator, that means that it has not cancelled the
+        // proposal.
         let is_own_consent = cx
             .hard_state
             .initial_config

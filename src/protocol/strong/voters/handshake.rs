@@ -1,11 +1,13 @@
 //! Exchanges the voter set and the mode in handshakes.
 //!
-//! Non-voters and returning members learn the cluster's epoch from the ledger in a peer's handshake. A voter that
-//! *follows* the log, which means that it applies the log's slots, takes its ledger only from the log.
+//! A *group* is one log with its voters, and is identified by its initial configuration. `Knows` is the part of a
+//! handshake that describes the sender's group, and includes its ledger.
 //!
-//! A *group* is one log with its voters, and `Knows` is the part of a handshake that describes the sender's group. Two
-//! groups that have each been in strong mode without the other cannot merge. The shard stops their handshakes before
-//! they get here (see `history`).
+//! Non-voters and returning members learn the cluster's epoch from that ledger. A voter that follows the log, which
+//! means that it applies the log's slots, takes its ledger only from the log.
+//!
+//! Two groups that have each been in strong mode without the other cannot merge. The shard stops their handshakes
+//! before they get here (see `history`).
 
 use std::collections::BTreeSet;
 
@@ -23,7 +25,7 @@ use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
 use crate::protocol::wire::lineage::Lineage;
 use crate::protocol::wire::strong_message::{Knows, StrongEvent};
 
-/// The number of slots after which a change of the voters takes effect in the consensus library.
+/// The consensus library puts a change of the voters into effect this many slots after the change was decided.
 const CHANGE_SLOTS: u64 = 64;
 
 impl Voters {
@@ -52,7 +54,8 @@ impl Voters {
         }
         match action {
             Some(GroupAction::AdoptSuccessor) => {
-                // The only voter has lost its records, and has begun a group that succeeds this node's.
+                // The only voter of this node's group has lost its records, and has begun a new group in its place. The
+                // event `Unseated` reports that this node gives up its voter id.
                 if cx.hard_state.voter.is_some() {
                     cx.forget_voter(StrongEvent::Unseated);
                 }
@@ -70,14 +73,16 @@ impl Voters {
             cx.hard_state.ledger = Ledger { epoch: cx.state.epoch(), ..Ledger::default() };
             cx.record_hard_state();
         } else if !cx.hard_state.has_group() {
-            // This node has consented to the group, and now learns that its log has begun.
+            // This node has agreed to the bootstrap of this group (see `bootstrap`), and now learns that its log has
+            // begun.
             self.bootstrap = None;
             begin_group(cx, &initial_config);
         }
         let hard_state = &*cx.hard_state;
-        // This node's voter id may be missing from the peer's ledger because it was removed, or because it has yet to
-        // be added. It was removed if it has been in the voter set before (`is_confirmed`). If the placement table
-        // tells this node not to vote, the id will never be added, so it counts as removed too.
+        // Find out whether this node was removed from the voter set. Its voter id is missing from the peer's ledger in
+        // that case, but also while it is a candidate that has yet to be added. So the id counts as removed only if
+        // this node has seen it in the voter set before (`is_confirmed`), or if the id will never be added, because the
+        // placement table tells this node not to vote (`abstains`).
         let abstains = cx.roster.abstaining.contains(&cx.state.config().node);
         let is_removed = |voter: &Voter| {
             (hard_state.is_confirmed || abstains)
@@ -85,20 +90,22 @@ impl Voters {
                 && !their_ledger.voter_set.contains_key(voter)
         };
         match hard_state.voter.filter(is_removed) {
-            // The peer's settled voters exclude this one, so its records are no longer needed. The log may never
-            // deliver the removal to a removed voter, so it gives up its id now.
+            // The peer reports that no slot needs this voter's records any more (see `settled_voters`). Give up the id
+            // now, rather than when the log delivers the removal: the other voters may never send that slot to a
+            // removed voter.
             Some(voter) if !settled.is_empty() && !settled.contains(&voter) => {
                 cx.forget_voter(StrongEvent::Unseated);
             }
-            // The peer is so far ahead that the removal may be in effect, in which case this voter gets no further
-            // slots. The new voters may still need its records of old slots, so it keeps its id. It only stops
-            // following the log, which lets `adopt_ledger` take the peer's ledger.
+            // The peer is so far ahead that the removal may already be in effect, and then this voter gets no further
+            // slots. It keeps its id, because the new voters may still need its records of old slots. But it stops
+            // following the log, so that `adopt_ledger` below takes the peer's ledger.
             Some(_) if their_ledger.slot - hard_state.ledger.slot > CHANGE_SLOTS => {
                 cx.log.stop_following(cx.state, cx.hard_state, cx.output);
             }
             _ => {}
         }
-        // A voter that is far behind replays the log, and does not fetch the same writes by gossip meanwhile.
+        // If this voter is far behind the peer, it fetches the missed slots (a *replay*). Meanwhile gossip must not
+        // fetch the same writes again.
         cx.log.plan_replay(cx.gossip.peers(), cx.hard_state, cx.now, peer, &their_ledger);
         if cx.log.is_replaying(cx.hard_state, cx.now) {
             cx.gossip.pause_deltas();
@@ -124,7 +131,8 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     }
     let ledger = &view.hard_state.ledger;
     let voter_id = ledger.voter_of(peer);
-    // The peer compares this record number with its own, in `check_lost_records`.
+    // Tell the peer the number of the last consensus record that this node has seen from it. If the peer no longer has
+    // that record, it knows that it has lost votes (`check_lost_records`).
     let last_seen = voter_id.and_then(|voter| {
         let (last_record, _) = view.log.progress_of(voter)?;
         Some((voter, last_record))
@@ -135,8 +143,9 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
         && hard_state.fenced > ledger.epoch
         && ledger.phase == Phase::Settled
     {
-        // A non-voter knows of the switch only through its fence. A joining peer must learn of the switch too, so the
-        // ledger that is sent shows it. `Voter(0)` stands for the unknown driver.
+        // This node is fenced for a mode switch, but its ledger shows none (`Phase::Settled`), because a non-voter does
+        // not get the log's entries. A joining peer must learn of the switch too, so add it to the copy that is sent.
+        // This node does not know which voter drives the switch, and names `Voter(0)`.
         let members = hard_state.fenced_with.clone();
         ledger.phase = Phase::Preparing { members, by: Voter(0), without: Vec::new() };
     }
@@ -156,15 +165,16 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     }))
 }
 
-/// Returns the current and upcoming voters, once the voter set is *settled*: a majority of the current voters has
-/// applied all slots of earlier voter sets.
+/// Returns the voters of the next slot and of all known later ones, if no other voter is needed any more. A removed
+/// voter that is not among them may delete its records.
 ///
-/// The result is empty before that, because deciding such a slot again may need a former voter's records. It is also
-/// empty if this member does not follow the log.
+/// Suppose that voter D has replaced voter C. Deciding a slot from before that change again may still need C's records.
+/// That ends once a majority of the current voters has applied all those slots, and the voter set is then called
+/// *settled*. The result is empty until then, and also if this member does not follow the log.
 pub(crate) fn settled_voters(view: View<'_>) -> BTreeSet<Voter> {
     let slot = view.hard_state.ledger.slot;
-    // A joining voter has the ledger before its consensus library has caught up. Until then the library knows only past
-    // voters, so there is no answer.
+    // A new voter gets the ledger before its instance of the consensus library (`Group`) has caught up. Until then the
+    // library knows only past voter sets (*configurations*), so return no voters.
     let is_current = |group: &&Group| {
         group.committed() >= slot
             || group.configurations(slot).any(|it| it.contains(&group.voter()))
@@ -208,6 +218,7 @@ fn adopt_ledger(cx: &mut Context<'_>, theirs: Ledger) {
     let is_new_epoch = theirs.epoch > cx.state.epoch();
     lift_fence(cx, &theirs);
     if let Some(opened) = &theirs.opened {
+        // `opened` describes the last strong epoch.
         cx.state.raise_lamport(opened.lamport);
     }
     cx.hard_state.ledger = theirs;

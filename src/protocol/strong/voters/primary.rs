@@ -1,17 +1,19 @@
-//! Moves the primary to a voter that is near a majority.
+//! Chooses the primary, so that it is a voter with a short round trip to a majority.
 //!
-//! A voter's *cost* is its round trip to the nearest majority. A voter is *far* if its cost exceeds twice the lowest
-//! cost plus 2 ms. In a partitioned cluster, each shard also has a *preference* for which replica should be its
-//! primary.
+//! A voter's *cost* is its round trip to the nearest majority. With three voters, that is the round trip to its nearer
+//! peer. A voter is *far* if its cost exceeds twice the lowest cost plus 2 ms. In a partitioned cluster, the placement
+//! table also gives each shard a *preference*: an order in which its replicas should be primary.
 //!
-//! In strong mode, voters report changes of their cost to each other, so all compute the same order (`order`). The
-//! first voter in that order *campaigns* for primary if it is the preferred one, or if the primary has been far for a
-//! while.
+//! In strong mode, voters report changes of their cost to each other, so all rank the voters alike (`order`). The first
+//! voter in that ranking takes over as primary if it is the preferred one, or if the primary has been far for a while.
+//! An attempt to take over is a *campaign*. It is no election, and has two steps:
 //!
-//! A voter becomes primary by proposing a reconfiguration to the consensus library, which lists all voters and cannot
-//! be withdrawn. If the voter set changed while that proposal was delayed, it would bring back the old set. So a
-//! campaign begins with an ordinary log entry, which is ignored if a change of the voters is decided first. The
-//! campaigning voter reconfigures only right after it has applied that entry.
+//! 1. The voter proposes an ordinary log entry, which is ignored if a change of the voters is decided first.
+//! 2. Right after it has applied that entry, it proposes a reconfiguration to the consensus library. That lists all
+//!    voters, with the new primary first.
+//!
+//! The first step is needed because a reconfiguration cannot be withdrawn. Suppose that voter A proposed the list A, B,
+//! C directly, and that D replaced C while this proposal was delayed. The proposal would then bring C back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +33,7 @@ use crate::protocol::wire::notice::Notice;
 /// Marks a `CostReport` among the consensus library's messages.
 const COST_REPORT_PREFIX: &[u8] = b"QP\x01";
 
-/// How long `PrimaryChoice::review` pauses, unless a link, a peer's cost or the preference changes.
+/// How often `PrimaryChoice::review` is due. A change of a link, a peer's cost or the preference makes it due at once.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the primary must be far before another voter campaigns.
@@ -40,11 +42,14 @@ const CAMPAIGN_DELAY: Duration = Duration::from_secs(3);
 /// The time after which a report or a campaign is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// On slow links, a campaign's `RETRY_INTERVAL` is extended for this many round trips.
+/// On slow links a campaign gets more time than `RETRY_INTERVAL`: the links' extra time (`slack`) for this many round
+/// trips.
 const CAMPAIGN_ROUND_TRIPS: u32 = 3;
 
-/// The bounds of the least time from one won campaign to the next. The consensus library may demote the winner again,
-/// for example because its disk is slow. So the time doubles with each further win, until `review` resets it.
+/// The bounds of the back-off, which is how long a voter must wait after a won campaign before it starts another.
+///
+/// The consensus library may demote the winner again, for example because its disk is slow. The voter would then
+/// campaign over and over. So the back-off doubles with each further win, until `review` resets it.
 const BACKOFF_MIN: Duration = Duration::from_secs(15);
 const BACKOFF_MAX: Duration = Duration::from_secs(240);
 
@@ -63,7 +68,7 @@ pub(crate) struct CostReport {
 /// One voter's knowledge of all voters' costs, and the state of its own campaign.
 #[derive(Debug, Default)]
 pub(crate) struct PrimaryChoice {
-    /// The replicas of a data shard that is not moving, the preferred primary first.
+    /// The replicas of a data shard, the preferred primary first. Empty while the shard moves, and in any other shard.
     preference: Vec<NodeId>,
     /// The last reported cost of each voter, including this one.
     costs: BTreeMap<NodeId, Duration>,
@@ -73,13 +78,13 @@ pub(crate) struct PrimaryChoice {
     report_at: Time,
     /// When `review` is next due.
     review_at: Time,
-    /// Whether a report is unconfirmed, or a campaign is waiting or running.
+    /// Whether a peer has yet to confirm this voter's cost, or this voter is waiting to campaign or campaigning.
     is_pending: bool,
     /// Since when this voter has been a better choice than the primary.
     better_since: Option<Time>,
     /// The earliest time of the next campaign. While a campaign runs, this is also the deadline for applying its entry.
     campaign_at: Time,
-    /// The least time from the last won campaign to the next, or zero. See `BACKOFF_MIN`.
+    /// The back-off after the last won campaign, or zero. See `BACKOFF_MIN`.
     backoff: Duration,
 }
 
@@ -131,8 +136,11 @@ impl PrimaryChoice {
     /// Returns the voters in order for a reconfiguration. The first becomes the primary, and the others succeed it in
     /// turn.
     ///
-    /// Reachable voters come first. Among those that are not far, the shard's preference decides, and then the present
-    /// primary goes ahead, so that noise does not move it. The rest are sorted by cost.
+    /// The criteria are, in this order:
+    /// 1. Reachable voters come first.
+    /// 2. Voters that are not far follow the shard's preference, if it has one.
+    /// 3. The present primary comes next unless it is far, so that noise in the costs does not replace it.
+    /// 4. The rest are sorted by cost.
     pub(super) fn order(&self, view: View<'_>) -> Vec<Voter> {
         let mut voters = Vec::from_iter(&view.hard_state.ledger.voter_set);
         let primary = view.log.primary();
@@ -159,6 +167,8 @@ impl PrimaryChoice {
         // `better_since` is set again below only if this voter is still the better choice.
         let better_since = self.better_since.take().unwrap_or(cx.now);
         let (own, ledger) = (cx.state.config().node, &cx.hard_state.ledger);
+        // To be primary, this voter must follow the log, and learn the outcomes of its own proposals. A voter that is
+        // joining or leaving may not learn them.
         let may_lead = cx.hard_state.is_strong_mode()
             && cx.log.follows(cx.hard_state)
             && cx.log.learns_own_outcomes(cx.hard_state);
@@ -173,13 +183,15 @@ impl PrimaryChoice {
         self.is_pending = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
         let is_first = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
-        // The back-off ends once this voter is no longer the best choice, or has stayed primary for twice its length.
+        // Reset the back-off if this voter is no longer the best choice, or if it is still primary two back-offs after
+        // it won. (`campaign_at` lies one back-off after the win.)
         let has_stayed_primary = || primary == own && self.campaign_at + self.backoff <= cx.now;
         if !is_first || has_stayed_primary() {
             (self.backoff, self.campaign_at) = (Duration::ZERO, Time::START);
         }
         let is_preferred = self.preference.first() == Some(&own);
-        // The preferred voter waits until its peers know its cost, so that all compute the same order.
+        // The preferred voter campaigns only once its peers have confirmed its cost, so that all compute the same
+        // order. At this point `is_pending` means that a confirmation is missing.
         let is_better = is_preferred && !self.is_pending || self.is_far(primary);
         if primary == own || !is_better || !is_first {
             return;
@@ -192,13 +204,14 @@ impl PrimaryChoice {
             self.campaign_at = cx.now
                 + RETRY_INTERVAL
                 + cx.gossip.peers().slack.times(CAMPAIGN_ROUND_TRIPS, cx.now);
-            // The campaign's entry is a change of the voter set that changes nothing: it adds this voter again.
+            // Step 1 of the campaign. The entry has the form of a change of the voter set, but changes nothing: it adds
+            // this voter, which is in the set already.
             propose_voters(cx, Vec::from_iter(cx.hard_state.voter.map(|id| (id, Some(own)))));
         }
     }
 
-    /// Reconfigures the log with this voter as primary. Called when its campaign entry was decided with no change of
-    /// the voters since the proposal.
+    /// Step 2 of a campaign: reconfigures the log with this voter as primary, unless the campaign has timed out or its
+    /// reason is gone. Called when the entry of step 1 was decided with no change of the voters since its proposal.
     pub(super) fn apply_campaign(&mut self, cx: &mut Context<'_>) {
         let order = self.order(cx.view());
         let is_campaign_current = self.better_since.is_some() && cx.now < self.campaign_at;
@@ -232,8 +245,9 @@ cx.roster.label(cx.state.config().node),
         }
         let mut peers = Vec::from_iter(cx.hard_state.ledger.voter_set.values().copied());
         peers.retain(|it| cx.gossip.peers().live(*it).is_some());
-        // An inexact round-trip estimate could make this voter look far, so have the estimates checked with pings.
-        // Those that may be too high matter only if the cost is high enough to count as far.
+        // The cost comes from estimates of the round trips, so have the doubtful ones checked with pings. An estimate
+        // that may be too low is always checked. One that may be too high is checked only if the cost is high enough to
+        // make this voter look far.
         let may_be_far = is_clearly_longer(cost, Duration::ZERO);
         peers.iter().for_each(|it| cx.state.transfers().refine_round_trip(*it, may_be_far));
         let reported = *reported;
@@ -249,6 +263,7 @@ cx.roster.label(cx.state.config().node),
         peers.is_empty()
     }
 
+    /// Sends this voter's cost to `peer`. In a reply, `confirms` is the cost that `peer` has reported.
     fn send_report(&self, cx: &mut Context<'_>, peer: NodeId, confirms: Option<Duration>) {
         let report =
             CostReport { cost: self.costs.get(&cx.state.config().node).copied(), confirms };
@@ -279,7 +294,9 @@ fn own_cost(view: View<'_>) -> Option<Duration> {
     round_trips.get(peers_needed.checked_sub(1)?).copied()
 }
 
-/// Whether this voter may campaign: the voter set is stable and has a quorum, and this voter will stay in it.
+/// Whether this voter may campaign. The voter set must not be changing: the library and the ledger list the same
+/// voters, and the library has no later configuration. The voters must have a quorum. And this voter must neither be
+/// leaving nor giving up its vote (`abstaining`).
 fn may_campaign(view: View<'_>) -> bool {
     let (Some(group), ledger) = (view.log.group(), &view.hard_state.ledger) else { return false };
     let mut library_voters = group.members();

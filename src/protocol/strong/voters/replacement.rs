@@ -1,14 +1,17 @@
 //! Replaces voters that have lost their majority, in eventual mode.
 //!
-//! In eventual mode the log holds no data that the members lack. So if it has lost its quorum, one member can begin a
-//! new *group* (a log with its voters) as its only voter. The epoch and the data stay as they are, and further voters
-//! are added as usual. This happens when a switch leaves the absent voters out, or automatically once they are retired.
+//! In eventual mode the log holds no data that the members lack. If it has lost its quorum, one member can therefore
+//! begin a new *group* (a log with its voters), with itself as the only voter. The epoch and the data stay as they are,
+//! and further voters are added as usual. This happens when a mode switch leaves the absent voters out, or
+//! automatically once they are retired.
 //!
-//! Several groups may exist for a while: the old one, and replacements begun at the same time. Handshakes compare them
-//! and keep one (`history`). Until then, two of them cannot both open a strong epoch with the same members. Each would
-//! have to fence every member, but the member that began a replacement accepts a fence only from its own group's
-//! voters. If two groups each leave the other's members out, both open one, and they stay apart like any two clusters
-//! that have been in strong mode.
+//! Several groups may exist for a while: the old one, and replacements that were begun at the same time. When their
+//! members meet, the handshakes keep one of them (see `history`).
+//!
+//! Until then, two groups cannot both open a strong epoch with the same members. Suppose that member A has begun a
+//! replacement, and the old group tries to switch to strong mode. It would have to fence every member, but A accepts a
+//! fence only from its own group's voters. Both groups can open a strong epoch only if each leaves the other's members
+//! out. They then stay apart, like any two clusters that have been in strong mode.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,16 +28,18 @@ use crate::protocol::wire::ledger::{InitialConfig, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::StrongEvent;
 
-/// How long retired voters must have prevented a quorum before the group is replaced. The wait lets a pending removal
-/// of those voters take effect first.
+/// How long the quorum must be missing because of retired voters before the group is replaced. A removal of those
+/// voters may be under way, and the wait lets it take effect first.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
-/// How many replaced groups a ledger names. A member of an even older group is treated as part of another cluster.
+/// How many replaced groups a ledger remembers. A member that is still in an even older group is treated as part of
+/// another cluster.
 const REPLACED_MAX: usize = 64;
 
 impl Voters {
-    /// Replaces the group if it has had no quorum for `REPLACE_AFTER` although all active members are reachable. The
-    /// missing votes then belong to members that have left or been retired. Only the most senior member does this.
+    /// Replaces the group if it has had no quorum for `REPLACE_AFTER`, although this member exchanges writes with all
+    /// active members. The missing votes then belong to members that have left or been retired. Of the active members,
+    /// only the one that joined the cluster first does this.
     pub(super) fn replace_lost_group(&mut self, cx: &mut Context<'_>) {
         let view = cx.view();
         let should_replace = is_replaceable(view) && {
@@ -62,6 +67,7 @@ impl Voters {
         ledger.replaced.push((old.id, ledger.epoch));
         ledger.replaced.drain(..ledger.replaced.len().saturating_sub(REPLACED_MAX));
         (ledger.voter_set, ledger.slot) = (voters.clone(), 0);
+        // A group begins once all of its voters have consented to it, and this member is the only one.
         hard_state.consent(InitialConfig { id, voters, ..old });
         hard_state.begin_log(Some(voter));
         cx.record_hard_state();
@@ -71,7 +77,7 @@ impl Voters {
         cx.emit(Effect::HandshakeAll);
     }
 
-    /// Forgets this member's part in its group, before it enters another.
+    /// Drops this member's vote and its state of the log, before it enters another group.
     pub(super) fn leave_group(&mut self, cx: &mut Context<'_>) {
         if cx.hard_state.voter.is_some() {
             cx.forget_voter(StrongEvent::Unseated);
@@ -98,18 +104,22 @@ pub(crate) fn is_replaceable(view: View<'_>) -> bool {
     let is_lost = hard_state.has_group() && !needs_quorum(view) && !view.has_quorum();
     let is_ineligible =
         view.has_lost_only_vote() || hard_state.is_superseded() || view.roster.is_leaving();
-    // `left_out` means that this member has missed a switch and must still resync.
+    // A member may not vouch that its data is complete if its journal is damaged or it is resyncing. `left_out` means
+    // that it has missed a switch and must still resync.
     let may_lack_data = !state.may(Duty::Vouch) || hard_state.left_out;
     is_lost
         && !is_ineligible
         && !may_lack_data
         // This member must hold all writes of the last strong epoch.
         && hard_state.ledger.is_ready(state.vector())
-        // A node that has just joined may not know the members yet.
+        // Its roster must list all old voters. A node that has just joined may not know the members yet, and would take
+        // those voters for gone.
         && hard_state.ledger.voter_set.values().all(|node| view.roster.member(*node).is_some())
 }
 
-/// Whether a replacement group in eventual mode is still adding voters, or their addition is not in effect yet.
+/// Whether the cluster is in eventual mode, its group is a replacement, and that group still lacks voters or has added
+/// some whose addition is not in effect yet. The voter set cannot change during a switch, so a switch to strong mode
+/// first waits a while for that to end.
 pub(crate) fn is_growing(view: View<'_>) -> bool {
     let ledger = &view.hard_state.ledger;
     !ledger.replaced.is_empty()

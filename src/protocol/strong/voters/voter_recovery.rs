@@ -1,27 +1,28 @@
 //! Recovers a cluster whose only voter has lost its records.
 //!
 //! A voter that loses its records normally asks the other voters to add it again, and one that resyncs gets a state
-//! transfer from them. The only voter has nobody to ask. But that node, the *initiator*, knows that the log cannot
-//! continue without it. So it begins a new *group* (a log with its voters) that *succeeds* the old one.
+//! transfer from them. The only voter has nobody to ask. But it knows that the log cannot continue without it. So this
+//! node, the *initiator*, replaces the old *group* (a log with its voters) by a new one, which `succeeds` it.
 //!
 //! 1. Once every active member is reachable, the initiator sends them `Succeed`. As in a mode switch, each member
 //!    fences itself (stops writing) and answers `Consent` with its version vector. A member that knows of other voters
 //!    or a later epoch asks for a handshake instead.
 //! 2. The initiator fetches the writes that it lacks. The union of all members' writes is the new log's base.
-//! 3. It begins a later epoch of the same mode, under an initial configuration that names the preceding groups. The
-//!    other members adopt the new group.
+//! 3. It begins a later epoch of the same mode, as the only voter of the new group. The group's `InitialConfig` lists
+//!    the groups that it replaces, and the other members adopt it.
 //!
 //! Invariants:
 //! - All active members are asked, including those that the initiator learns of from the others. An unreachable member
 //!   blocks the recovery until it is retired.
-//! - A member that knows of another voter does not adopt the new group. The initiator and all members that it knows of
-//!   may have missed that the voter set has grown. Two clusters then result, which stay apart and report the split.
-//! - No stamp or dot is reused: the new epoch is beyond any that the old log can have begun, and the new log has a new
-//!   origin.
-//! - Writes that only the initiator held, and still holds, survive its resync.
-//! - The initiator asks only after it has durably given up its old voter id.
+//! - A member that knows of another voter does not adopt the new group. Suppose that voters B and C were added, but the
+//!   initiator A has lost that record, and no member that A knows of has heard of it. A then completes the recovery,
+//!   while B and C continue the old log. The two clusters stay apart, and report the split.
+//! - No stamp or dot is reused: the new epoch is later than any that the old log can have begun, and the new log has a
+//!   new origin.
+//! - If the initiator has to resync first, it keeps the writes that only it has.
+//! - The initiator asks the members only after it has durably given up its old voter id.
 //!
-//! Writes that no member holds are lost: a single voter tolerates no disk failure.
+//! Writes that no member has any more are lost: a single voter tolerates no disk failure.
 
 use std::collections::BTreeMap;
 
@@ -43,8 +44,8 @@ use crate::protocol::wire::ledger::Extension;
 use crate::protocol::wire::ledger::{InitialConfig, Ledger, StrongEpoch, log_origin};
 use crate::protocol::wire::strong_message::{Proposal, StrongEvent, StrongMessage};
 
-/// How many predecessors an initial configuration names at most, since every handshake carries them all. A member of an
-/// even older group is treated as part of another cluster.
+/// How many earlier groups an initial configuration lists at most, since every handshake carries the list. A member of
+/// an even older group is treated as part of another cluster.
 const SUCCEEDED_MAX: usize = 64;
 
 /// A recovery that this node is running.
@@ -65,8 +66,10 @@ impl VoterRecovery {
     }
 }
 
-/// Returns a strong epoch later than any that the old group can have begun, given the last known `epoch`. The lost
-/// voter may have begun the next one without notifying any member.
+/// Returns the strong epoch in which the new log begins, given the last known `epoch`.
+///
+/// Before it lost its records, the voter may have begun `epoch + 1` without any member hearing of it. So skip that
+/// epoch: after 2 or 3, the new log begins in 5.
 fn next_log_epoch(epoch: Epoch) -> Option<Epoch> {
     // Strong epochs are odd.
     epoch.0.checked_add(2).map(|later| Epoch(later | 1))
@@ -82,7 +85,8 @@ fn first_epoch(log_epoch: Epoch, mode: Mode) -> Option<Epoch> {
 }
 
 impl Voters {
-    /// Returns the members that this node waits for after it has lost the only vote.
+    /// Returns the members that this node's recovery waits for: those that have not consented, or, before it has asked,
+    /// those that it does not exchange writes with yet.
     pub(super) fn recovery_waits_for(&self, view: View<'_>) -> Vec<NodeId> {
         match &self.voter_recovery {
             Some(voter_recovery) => voter_recovery.waits_for(),
@@ -94,7 +98,7 @@ impl Voters {
         }
     }
 
-    /// Starts or continues a recovery, if this node has lost the only vote.
+    /// Starts or continues a recovery, if this node is the only voter and can no longer vote (`has_lost_only_vote`).
     pub(crate) fn poll_voter_recovery(&mut self, cx: &mut Context<'_>) {
         if !cx.view().has_lost_only_vote() || cx.roster.is_leaving() {
             self.voter_recovery = None;
@@ -102,8 +106,10 @@ impl Voters {
             return;
         }
         let members = cx.view().members_without(&[]);
-        // A node with a damaged journal must resync from its peers first. If it has none, it continues with what it
-        // has. A node that has missed a switch (`left_out`) must resync too.
+        // The new log begins with this node's data, so the node must be sure that it has every cell that its vector
+        // names (`Duty::Vouch`). With a damaged journal it is not, and must first resync from its peers. If it has no
+        // peers, it continues with what it has. It must also resync first if it has missed a switch and has data that
+        // cannot merge (`left_out`).
         let duty = if members.len() > 1 { Duty::Vouch } else { Duty::Consensus };
         if !cx.state.may(duty) || cx.hard_state.left_out {
             self.voter_recovery = None;
@@ -127,7 +133,8 @@ impl Voters {
             return;
         }
         voter_recovery.requested_at = Some(cx.now);
-        // Ask members that have answered too: they may have lost data since.
+        // Ask again even the members that have answered. One may have lost data since, and the initiator would wait in
+        // vain for the writes in its old answer.
         let proposal = voter_recovery.proposal.clone();
         let own = cx.state.config().node;
         for node in proposal.members.iter().filter(|node| **node != own) {
@@ -140,7 +147,7 @@ impl Voters {
         }
     }
 
-    /// Emits an event with the members that the recovery waits for, if they have changed.
+    /// Emits the event `Bereft` with the members that the recovery waits for, if they have changed.
     fn report_blockers(&mut self, cx: &mut Context<'_>) {
         let nodes = self.recovery_waits_for(cx.view());
         if self.reported_blockers != nodes {
@@ -160,8 +167,8 @@ impl Voters {
         })
     }
 
-    /// Starts a recovery, and returns whether it did. All members must be reachable, because each one stops writing
-    /// from the request until the recovery ends.
+    /// Starts a recovery, and returns whether it did. It starts only if all members are reachable. Each member stops
+    /// writing from the request until the recovery ends, so an unreachable one would keep all others from writing.
     fn propose_voter_recovery(&mut self, cx: &mut Context<'_>, members: Vec<NodeId>) -> bool {
         self.voter_recovery = None;
         let ledger = &cx.hard_state.ledger;
@@ -174,6 +181,7 @@ impl Voters {
         if !members.iter().all(|node| cx.view().is_open_to(*node)) {
             return false;
         }
+        // Give up the old voter id for good, if this node still has it.
         if cx.hard_state.voter.is_some() {
             cx.forget_voter(StrongEvent::Unseated);
         }
@@ -198,7 +206,8 @@ impl Voters {
         begin_log_alone(cx, log_epoch, epoch);
     }
 
-    /// Records a member's consent and version vector. Returns whether they answer the running proposal.
+    /// Records a member's consent, with its version vector (`held`) and Lamport counter. `number` is the id of the
+    /// proposal that it answers. Returns whether that is the running proposal, and the member was asked.
     pub(crate) fn receive_consent(
         &mut self,
         peer: NodeId,
@@ -260,16 +269,19 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     let hard_state = &*cx.hard_state;
     let ledger = &hard_state.ledger;
     let takes_part = |node: NodeId| proposal.members.contains(&node);
+    // This member answers only if its vector can be trusted: its journal is undamaged, and it needs no resync.
     let cannot_vouch = !cx.state.may(Duty::Vouch) || hard_state.left_out;
     if !takes_part(cx.state.config().node) || !takes_part(peer) || cannot_vouch {
         return;
     }
     let is_same_group =
         hard_state.initial_config.as_ref().is_some_and(|ours| ours.id == proposal.group);
+    // `proposal.after` is the last epoch and slot that the initiator knows. This member must not know a later one, or
+    // any voter but the initiator.
     let knows_more = (ledger.epoch, ledger.slot) > proposal.after
         || !ledger.voter_set.values().all(|node| *node == peer);
-    // Whatever the ledger says, the consensus library may count this node as a voter already. The peer was then not the
-    // only voter, and this node may have records of decisions of the old log.
+    // Even if the ledger lists only the initiator, the consensus library may count this node as a voter already. The
+    // initiator was then not the only voter, and this node may have records of decisions of the old log.
     let is_voter = cx.log.group().is_some_and(|it| it.members().contains(&it.voter()));
     if !is_same_group || knows_more || is_voter || proposal.epoch <= ledger.epoch {
         return cx.emit(Effect::RequestHandshake(peer));
@@ -283,10 +295,12 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     cx.defer(FollowUp::SendDurably(peer, StrongMessage::Consent { number, held, lamport }));
 }
 
-/// Lifts a recovery's fence if a peer's ledger, `theirs`, shows other voters, since that recovery cannot succeed.
+/// Lets this member write again if it has fenced itself for a recovery that cannot succeed. That is so if a peer's
+/// ledger, `theirs`, lists a voter that this member did not know: the initiator was then not the only voter.
 pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     let hard_state = &mut *cx.hard_state;
-    // A mode switch fences for the next epoch, whereas a recovery skips at least one (`next_log_epoch`).
+    // `fenced` is the epoch that this member waits for. In a mode switch that is the next epoch, whereas a recovery
+    // skips at least one (`new_log_epoch`).
     let is_recovery_fence = hard_state.fenced.0 > hard_state.ledger.epoch.0.saturating_add(1);
     let known_voters: Vec<_> = hard_state.ledger.voter_set.values().copied().collect();
     if is_recovery_fence && !theirs.voter_set.values().all(|node| known_voters.contains(node)) {
@@ -294,8 +308,8 @@ pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     }
 }
 
-/// Ends a quorum-loss recovery (`quorumor recover`, see `generation`): starts the log of the new generation, with this
-/// node as the only voter.
+/// Completes the other kind of recovery, from the loss of a quorum (`quorumor recover`, see `generation`). Starts the
+/// log of the new generation, with this node as the only voter.
 pub(crate) fn begin_recovered_log(cx: &mut Context<'_>, mode: Mode) {
     // The log begins in a strong epoch, which is odd. Eventual mode resumes in the epoch after it.
     let log_epoch = Epoch(cx.state.epoch().0 | 1);

@@ -5,16 +5,23 @@
 //! to it. Then the library is reconfigured to match. One change runs at a time, so the old and new majorities
 //! intersect.
 //!
-//! A non-voter that sees a vacancy becomes a *candidate*: it draws a voter id, and asks the voters to add it
-//! (`StrongMessage::Seat`). One voter, the *manager*, fills vacancies, reconfigures the library and removes surplus
-//! voters. A member *abstains* if the placement table tells it to give up its vote.
+//! There is a *vacancy* if the set is smaller than it could be with the members that are up. A non-voter that sees one
+//! draws a voter id, and asks the voters to add it (`StrongMessage::Seat`). Members that joined the cluster earlier are
+//! *senior*, and may ask first.
+//!
+//! One voter, the *manager*, reconfigures the library, removes surplus voters and replaces unreachable ones. It
+//! normally fills the vacancies too; `receive_candidate` has the exceptions. In a partitioned cluster, the placement
+//! table may tell a member to give up its vote. That member *abstains*, and is replaced.
 //!
 //! A voter whose records are lost or rolled back could contradict itself. It never uses its voter id again, and asks to
 //! be added under a new one.
 //!
-//! The set grows to the requested number, as far as there are members. That number is usually rounded down to an odd
-//! one (`Log::voters_among`). If the operator has requested no number, the set also shrinks to three when the other
-//! voters stay away.
+//! The set grows to the requested number of voters (`Ledger::wanted`), as far as there are members. That number is
+//! usually rounded down to an odd one (`Log::voters_among`). If the operator has requested no number, the set also
+//! shrinks to three when the other voters stay away.
+//!
+//! Two names from other files recur. A `Group` is the library's instance of one log with its voters. `Phase::Settled`
+//! means that no mode switch is running.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -32,26 +39,27 @@ use crate::protocol::strong::group::Group;
 use crate::protocol::wire::ledger::{Entry, Phase, Voter};
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
-/// How often a member checks the voter set, and asks to become a voter if there is an opening.
+/// How often a member checks the voter set, and asks to become a voter if there is a vacancy or a voter to replace.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a voter that the ledger has removed stays in the consensus library's configuration, so that its pending
-/// proposals are decided first. It would not learn their outcome afterwards, and its clients would get `-UNKNOWN`.
+/// proposals are decided first. Once the library has removed it too, it no longer learns their outcomes, and its
+/// clients would get `-UNKNOWN`.
 const HANDOVER_TIME: Duration = Duration::from_millis(100);
 
 /// How long a voter may be unreachable before a non-voter replaces it. It may never return, since a node that loses
 /// its directory gets a new identity. If it does return, it is a non-voter and may fill a later vacancy.
 const ABSENT_VOTER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a member leaves a vacancy to more senior members. They may be unable to fill it, so it then asks to be
-/// added after all.
+/// How long a member waits for senior members to fill a vacancy. They may be unable to, so after this time it asks to
+/// be added itself.
 const YIELD_TIME: Duration = Duration::from_secs(3);
 
 /// How long voters must be away before the set shrinks. A cluster that shuts down within this time keeps all its
 /// voters, so any majority of them can start it again.
 const SHRINK_AFTER: Duration = Duration::from_secs(10);
 
-/// The fewest voters that absences shrink the set to: fewer tolerate no failure.
+/// The size to which the set shrinks when voters stay away. A smaller set would tolerate no failure.
 const SHRUNK_VOTERS: usize = 3;
 
 impl Voters {
@@ -60,20 +68,25 @@ impl Voters {
     pub(crate) fn owes_vote(&self, view: View<'_>) -> bool {
         let ledger = &view.hard_state.ledger;
 
-        // Eventual mode serves without a quorum, and no voter can be added without one, so there is nothing to wait
-        // for.
+        // There is nothing to wait for if no voters exist yet. The same goes for eventual mode without a quorum: the
+        // node serves anyway, and no voter can be added.
         if !view.hard_state.has_group()
             || !view.hard_state.is_strong_mode() && !reaches_voter_majority(view)
         {
             return false;
         }
         if !view.votes(view.state.config().node) {
-            // A non-voter may be needed to fill a vacancy, or to replace an unreachable voter.
+            // A non-voter may be needed to fill a vacancy, or to replace an unreachable voter. It also waits for a
+            // running change, until a peer's handshake reports that the ledger's voters have fully taken over
+            // (`peer_settled_voters`).
             let is_changing = !self.peer_settled_voters.iter().eq(ledger.voter_set.keys());
             return has_vacancy(view)
                 || ledger.voter_set.values().any(|node| !view.gossip.is_linked(view.state, *node))
                 || is_changing;
         }
+        // A voter must have caught up with the log, and the library must let it vote, so that it learns the outcomes of
+        // its proposals. Also, the ledger's voters must have fully taken over from the previous ones: `settled_voters`
+        // lists them only once a majority has applied all slots of earlier voter sets.
         view.log.is_behind(view.hard_state)
             || !view.log.learns_own_outcomes(view.hard_state)
             || !settled_voters(view).iter().eq(ledger.voter_set.keys())
@@ -89,18 +102,24 @@ impl Voters {
         voter_set.find(|(_, node)| is_long_away(node)).map(|(voter, _)| *voter)
     }
 
-    /// Returns an absent voter to remove, if the set should shrink to `SHRUNK_VOTERS`. If three of five voters are
-    /// left, the next failure ends the quorum. Once those three are the whole set, one of them may fail.
+    /// Returns an absent voter to remove, if the set should shrink to `SHRUNK_VOTERS`.
+    ///
+    /// Suppose that two of five voters stay away, and no other member can replace them. The quorum of three then needs
+    /// all the remaining voters. If the two are removed, the quorum is two of three, and one more voter may fail.
     fn voter_to_remove(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.hard_state.ledger;
-        // In an unpartitioned cluster, `initial_voters` is set only if the node was started without `--voters`. It is
-        // always set for the control shard, and never for a data shard.
+        // Shrink only if the operator has not chosen the number of voters. Without `--shards`, `initial_voters` is set
+        // only if this node was started without `--voters`, and `are_voters_fixed` checks the other members' settings.
+        // With `--shards`, `initial_voters` is always set for the control shard, and never for a data shard, which
+        // therefore does not shrink.
         let has_no_requested_count = view.launched().is_some_and(|it| it.initial_voters.is_some())
             && ledger.wanted as usize == VOTERS_DEFAULT
             && !view.roster.are_voters_fixed();
         let stays_away = |node: &NodeId| {
             self.unreachable_since.get(node).is_some_and(|since| now.since(*since) >= SHRINK_AFTER)
         };
+        // Count the members that the set could keep or gain: voters that have not been away for long, and linked
+        // non-voters.
         let may_stay =
             |node: &NodeId| view.votes(*node) || view.gossip.is_linked(view.state, *node);
         let staying_count =
@@ -115,8 +134,8 @@ impl Voters {
             .map(|(voter, _)| *voter)
     }
 
-    /// Whether this voter is needed to complete a change of the voters that is running, or a shrink that is due. Until
-    /// the others have applied the change, they depend on a quorum of the previous voters.
+    /// Whether this voter should keep running, because a change of the voters is under way or a shrink is due. Until
+    /// the other voters have applied the change, they need a quorum of the previous voters, which may include this one.
     pub(crate) fn is_changing_voters(&self, view: View<'_>, now: Time) -> bool {
         let ledger = &view.hard_state.ledger;
         let Some(group) = view.log.group() else { return false };
@@ -152,8 +171,10 @@ impl Voters {
         {
             return;
         }
+        // In eventual mode, begin a new log if so many voters have left or been retired that the old one has no quorum.
         self.replace_lost_group(cx);
         self.track_unreachable_voters(cx);
+        // This member is waiting for senior members to fill a vacancy, so it must check again.
         if self.yields_since.is_some() {
             cx.log.poll_later(cx.now);
         }
@@ -166,8 +187,11 @@ impl Voters {
         self.poll_own_vote(cx);
     }
 
-    /// Asks to become a voter if there is an opening, or gives up a voter id that is no longer in the set. A member
-    /// that is listed under an id that it has lost asks to be added under a new one.
+    /// Asks to become a voter if there is a vacancy or a voter to replace. Otherwise gives up a voter id that is not in
+    /// the set.
+    ///
+    /// The ledger may list this member under a voter id that it has lost along with its records. It then asks to be
+    /// added under a new one.
     fn poll_own_vote(&mut self, cx: &mut Context<'_>) {
         let yields_since = self.yields_since.take().unwrap_or(cx.now);
         let abstains =
@@ -186,6 +210,7 @@ impl Voters {
             // This member has been removed, or another has filled the vacancy.
             return Self::release_voter_id(cx);
         }
+        // Let senior members ask first. `yields_since` is when this member began to wait for them.
         if listed_id.is_none() && is_outranked(cx.view()) {
             self.yields_since = Some(yields_since);
             if cx.now.since(yields_since) < YIELD_TIME {
@@ -195,11 +220,12 @@ impl Voters {
         Self::ask_to_vote(cx);
     }
 
-    /// Gives up this member's voter id once the voters no longer need its records.
+    /// Gives up this member's voter id (the event `Unseated`), once the voters no longer need its records.
     fn release_voter_id(cx: &mut Context<'_>) {
         match cx.log.group().map(Group::is_needed) {
             Some(false) => cx.forget_voter(StrongEvent::Unseated),
-            // The log sends nothing to a non-voter, so only a handshake shows whether its records are still needed.
+            // Voters send no log messages to a non-voter. So ask them for handshakes, which are this member's only way
+            // to learn that its records are no longer needed.
             Some(true) => {
                 let mut linked: Vec<_> = cx.hard_state.ledger.voter_set.values().copied().collect();
                 linked.retain(|it| cx.gossip.peers().live(*it).is_some());
@@ -226,14 +252,16 @@ impl Voters {
                 *node != cx.state.config().node && cx.gossip.peers().live(*node).is_some()
             })
             .collect();
-        // Only the manager fills a vacancy, and this member cannot tell which voter that is, so it asks all.
+        // Usually only the manager acts on the request. This member cannot tell which voter that is, so it asks all.
         for node in others {
             cx.defer(FollowUp::SendDurably(node, StrongMessage::Seat { voter }));
         }
     }
 
-    /// If this voter is the manager, takes the next step: removes a new voter that went down before it was ready,
-    /// reconfigures the consensus library to match the ledger, or removes a surplus voter.
+    /// If this voter is the manager, does the first of these that applies:
+    /// 1. If a new voter is not ready yet, waits for it, or removes it again if it is down.
+    /// 2. If the consensus library's voters differ from the ledger's, reconfigures the library.
+    /// 3. If there are too many voters, removes one.
     fn manage_voters(&self, cx: &mut Context<'_>) {
         if !cx.log.follows(cx.hard_state) || cx.hard_state.ledger.phase != Phase::Settled {
             return;
@@ -246,7 +274,8 @@ impl Voters {
             return;
         }
         let voter_set: Vec<Voter> = ledger.voter_set.keys().copied().collect();
-        // An even set that cannot grow shrinks, unless it has only two voters.
+        // Four voters tolerate no more failures than three. So a set of even size that cannot grow loses one voter,
+        // unless it has only two.
         let is_stuck_even = voter_set.len() > voters_among(cx.view(), voter_set.len()).max(2)
             && !has_vacancy(cx.view());
         let removable = self.voter_to_remove(cx.view(), cx.now);
@@ -255,8 +284,8 @@ impl Voters {
             || removable.is_some();
         let voter_to_drop = voter_to_replace(cx.view()).or(removable);
         let can_decide = cx.view().has_quorum();
-        // The next quorum may depend on the new voter. So it must be up, use this voter id, and have applied the
-        // entry that added it.
+        // Once the library counts a new voter, the quorum may depend on it. So wait until it has reported, under its
+        // new voter id, that it has applied the entry that added it.
         let is_ready = |voter: &Voter| {
             let progress = cx.log.progress_of(*voter);
             progress.is_some_and(|(_, applied)| applied >= self.last_change_slot)
@@ -303,8 +332,10 @@ impl Voters {
         let mut library_voters = group.members();
         library_voters.sort_unstable();
         if !library_voters.iter().eq(ledger.voter_set.keys()) {
-            // A change is under way. Revert it if it adds this peer under an id that the peer has given up, or if
-            // it removes this peer and leaves the new set without a quorum.
+            // The ledger has changed, but the library has not followed yet, so no further change may begin. But the
+            // peer's request may show that the running change cannot complete. Revert it in two cases:
+            // - It adds the peer under a voter id that the peer has given up since.
+            // - It removes the peer, and the new set has no quorum without it.
             let given_up = ledger.voter_of(peer).filter(|voter| !library_voters.contains(voter));
             if let Some(voter) = given_up {
                 propose_voters(cx, vec![(voter, None)]);
@@ -313,12 +344,16 @@ impl Voters {
             }
             return;
         }
-        // Without a quorum the proposal would be decided much later, when it may remove a voter that has returned.
+        // Without a quorum, the proposal would be decided only much later. By then the voter that it replaces may have
+        // returned.
         if !cx.view().has_quorum() {
             return;
         }
-        // Only the manager replaces absent voters and fills vacancies. If the link between two voters is down, each
-        // considers the other absent, and they would otherwise undo each other's changes.
+        // Only the manager replaces absent voters. If the link between voters A and B is down, each considers the other
+        // absent, and they would otherwise undo each other's changes.
+        //
+        // A vacancy alone is left to the manager too. But any voter goes on if the peer is listed under an old id, or
+        // if a voter has departed or abstains. If there is also a vacancy, it may then be the one to fill it.
         let is_manager = is_manager(cx.view(), &library_voters);
         let absent = self.absent_voter(cx.view(), cx.now).filter(|_| is_manager);
         let old_id = ledger.voter_of(peer);
@@ -328,16 +363,17 @@ impl Voters {
         if !is_eligible || replaceable.is_none() && !(is_vacant && is_manager) {
             return;
         }
-        // The only voter stays until its successor has been added, and is then removed as surplus.
+        // If there is only one voter, it stays until its successor has been added, and is then removed as surplus.
         let is_only_voter = ledger.voter_set.len() == 1;
-        // With a vacancy, the peer replaces no voter other than its own old id.
+        // If there is a vacancy, the peer fills it and replaces no other member. Its own old id is still removed.
         let replaced = replaceable.filter(|_| !is_only_voter && (!is_vacant || old_id.is_some()));
         let removal = replaced.map(|voter| (voter, None));
         propose_voters(cx, removal.into_iter().chain([(voter, Some(peer))]).collect());
     }
 
-    /// Applies a decided change of the voter set, in which `None` removes a voter. `after` is the ledger's count of
-    /// reconfigurations when the change was proposed. The change is ignored if another one was decided since.
+    /// Applies a decided change of the voter set. In `changes`, a voter id with a node is added, and one with `None` is
+    /// removed. `after` is the ledger's count of reconfigurations when the change was proposed. The change is ignored
+    /// if another one was decided since.
     pub(crate) fn apply_voter_changes(
         &mut self,
         cx: &mut Context<'_>,
@@ -345,7 +381,8 @@ impl Voters {
         after: u64,
     ) {
         let hard_state = &mut *cx.hard_state;
-        // The voter set must not change during a switch, because the switch relies on a majority of it having drained.
+        // The voter set must not change during a mode switch. The switch relies on a majority of these same voters
+        // having stored the data with which the strong epoch begins.
         if hard_state.ledger.phase != Phase::Settled || after != hard_state.ledger.reconfigurations
         {
             return;
@@ -353,7 +390,9 @@ impl Voters {
         let changed =
             changes.iter().filter(|(voter, node)| hard_state.change_voter(*voter, *node)).count();
         if changed == 0 {
-            // An entry that adds an existing voter is that voter's campaign for primary.
+            // A voter that wants to become primary first proposes an entry that adds itself again, which changes
+            // nothing. The module `primary` calls that a campaign. If this is such an entry of this voter, it may now
+            // take over.
             if hard_state.voter.is_some_and(|it| changes == [(it, Some(cx.state.config().node))]) {
                 self.primary.apply_campaign(cx);
             }
@@ -361,7 +400,8 @@ impl Voters {
         }
         hard_state.ledger.reconfigurations += 1;
         cx.hard_state.confirm_own_vote();
-        // Only a plain removal waits for `HANDOVER_TIME`. A replaced voter is gone, or has forgotten its proposals.
+        // Only a removal without a replacement waits for `HANDOVER_TIME`. A replaced voter is gone, or has forgotten
+        // its proposals.
         let is_removal_only = changes.iter().all(|(_, node)| node.is_none());
         self.removed_at = is_removal_only.then_some(cx.now);
         self.last_change_slot = cx.hard_state.ledger.slot;
@@ -385,9 +425,11 @@ impl Voters {
     }
 }
 
-/// Returns a random voter id that is not in the voter set. It must also differ from the ids of former voters, since the
-/// log would drop entries under a reused id as duplicates. With `--seed`, a new replica draws the same random numbers
-/// as the node's previous one, so its origin is mixed in.
+/// Returns a random voter id that is not in the voter set.
+///
+/// It must also differ from the ids of former voters, since the log would drop entries under a reused id as duplicates.
+/// Chance normally ensures that. But with `--seed`, a node's new replica draws the same random numbers as its previous
+/// one. So the id also depends on the origin, which is new.
 fn candidate_id(cx: &mut Context<'_>) -> Voter {
     loop {
         let voter = Voter((cx.state.rng().u32(..) ^ cx.state.config().origin.0 as u32).max(1));
@@ -407,7 +449,8 @@ fn eligible_members(view: View<'_>) -> impl Iterator<Item = NodeId> {
     view.roster.actives().map(|(node, _)| node).filter(move |node| may_vote(view, *node))
 }
 
-/// Whether enough non-voters that are senior to this member are up to fill every vacancy.
+/// Whether every vacancy can be filled by non-voters that are up and joined the cluster before this member. A voter
+/// that is down counts as a vacancy too.
 fn is_outranked(view: View<'_>) -> bool {
     let live = || eligible_members(view).filter(|node| view.gossip.is_linked(view.state, *node));
     let vacancies =
@@ -422,8 +465,8 @@ fn voters_wanted(view: View<'_>) -> usize {
     voters_among(view, eligible_members(view).count())
 }
 
-/// Returns how many voters there could be now. Only live members count: a dead voter would raise the majority without
-/// adding a vote.
+/// Returns how many voters there could be now, counting only the eligible members that are up. A new voter that is down
+/// would raise the majority without adding a vote.
 fn voters_possible(view: View<'_>) -> usize {
     let live = eligible_members(view).filter(|node| view.gossip.is_linked(view.state, *node));
     voters_among(view, live.count())
@@ -455,7 +498,7 @@ fn departed_voters(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
     voter_set.filter(move |(_, node)| gone(node))
 }
 
-/// Returns a voter to replace: a former member, or else one that abstains.
+/// Returns a voter whose member has left or been retired, or else one that abstains. Such a voter is to be replaced.
 fn voter_to_replace(view: View<'_>) -> Option<Voter> {
     let abstaining =
         || view.roster.abstaining.iter().find_map(|it| view.hard_state.ledger.voter_of(*it));
@@ -468,8 +511,8 @@ pub(crate) fn unremovable_voters(view: View<'_>) -> Vec<NodeId> {
     gone.map(|(_, node)| node).collect()
 }
 
-/// Whether strong mode has fewer voters than it could have, not counting those that have left or been retired. A new
-/// voter counts only once it is in effect in the consensus library.
+/// Whether strong mode has fewer voters than the members that are up could provide. Voters that have left or been
+/// retired do not count, and a new voter counts only once the consensus library uses it.
 pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
     let present = view.hard_state.ledger.voter_set.len() - departed_voters(view).count();
     let slot = view.hard_state.ledger.slot;
@@ -499,16 +542,20 @@ fn is_manager(view: View<'_>, library_voters: &[Voter]) -> bool {
     first.map(|(_, node)| *node) == Some(view.state.config().node)
 }
 
-/// Whether the log still needs this member's vote. In eventual mode, a log without a quorum can be replaced, and so
-/// needs no vote.
+/// Whether the log still needs this member's vote: the member is a voter, or a former one whose records are still
+/// needed.
+///
+/// The exception is a log that has lost its quorum in eventual mode. It can be replaced by a new log (`replacement`),
+/// and so needs no vote.
 pub(crate) fn has_vote(view: View<'_>) -> bool {
     let votes =
         view.votes(view.state.config().node) || view.log.group().is_some_and(Group::is_needed);
     votes && (needs_quorum(view) || view.has_quorum())
 }
 
-/// Returns the voters that are down, if the cluster needs a quorum and would lose it without this member's vote: no
-/// more of the other voters are up than down. Otherwise returns an empty list.
+/// Returns the voters that are down, if stopping this member would cost the cluster a quorum that it needs. That is so
+/// if no more of the other voters are up than down: for example, if of three voters this one and one other are up.
+/// Otherwise returns an empty list.
 pub(crate) fn absent_voters_needed(view: View<'_>) -> Vec<NodeId> {
     let voter_set = &view.hard_state.ledger.voter_set;
     let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
@@ -524,11 +571,12 @@ pub(super) fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<N
     cx.log.propose_entry(cx.now, &Entry::Seats { changes, after });
 }
 
-/// Returns the voter to remove from a set that is too large or even, which slows writes and adds no safety.
+/// Returns the voter to remove from a set that is larger than requested, or has an even size. The extra voter slows
+/// writes, and in a set of even size it tolerates no further failure.
 ///
-/// An unreachable backup goes first, then the newest member. Among equals, another backup goes before this node, and
-/// the primary last. A set of two voters stays unless the requested number is one, because the second keeps a copy of
-/// each write.
+/// An unreachable backup is removed first, then the member that joined last. Among equals, another backup goes before
+/// this node, and the primary last. A set of two voters stays unless the requested number is one, because the second
+/// keeps a copy of each write.
 fn surplus_voter(view: View<'_>) -> Option<Voter> {
     let ledger = &view.hard_state.ledger;
     let voter_set = &ledger.voter_set;

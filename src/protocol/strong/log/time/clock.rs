@@ -1,12 +1,14 @@
 //! The log's time, by which keys expire in strong mode.
 //!
-//! The log's time is the latest time of any entry (but see `rewind`). No single clock may set it, because a clock that
-//! is years ahead would expire every key with a TTL. So voters report their clocks to each other, and a proposer uses
-//! the latest time that a majority has reached. One wrong clock among three has no effect.
+//! The log's time is the latest time of any applied entry, unless `rewind` has set it back. No single clock may set it,
+//! because a clock that is years ahead would expire every key with a TTL. So the voters report their clocks to each
+//! other, and a proposer uses the latest time that a majority has reached. If three voters show 12:00:00, 12:00:01 and
+//! next year, that is 12:00:01.
 //!
-//! Between reports, a node extrapolates with its monotonic clock. It assumes that a report took no time to arrive, so a
-//! delayed one makes this time lag. That is harmless for expiry, but not for the start of a TTL, which `lease`
-//! therefore chooses.
+//! Between two reports from a peer, a node advances the reported time by its own monotonic clock. It assumes that the
+//! report took no time to arrive, so after a delayed report its estimate is too early. Keys then expire a little late,
+//! which is harmless. But a TTL that counted from such a time would be too short, so `lease` chooses the starts of TTLs
+//! separately.
 //!
 //! A wall time of 0 means that a node has no clock.
 
@@ -20,7 +22,8 @@ use crate::protocol::strong::log::Log;
 use crate::protocol::strong::log::progress::TRACKED_VOTERS_MAX;
 use crate::protocol::wire::hard_state::HardState;
 
-/// The smallest difference that counts as a clock being set, rather than as delay.
+/// From this difference on, a clock that is not where it was expected counts as having been set to another time. A
+/// smaller difference is put down to delayed messages.
 pub(crate) const STEP_MILLISECONDS_MIN: u64 = 1_000;
 
 /// Estimates a clock's time at `now`, given that it showed `wall` at the monotonic time `at`.
@@ -46,8 +49,7 @@ impl Clocks {
         self.0.get(&node).map(|report| extrapolate(*report, now))
     }
 
-    /// Lowers the reported times that are ahead of `wall` to it, because they may be from before the clocks were set
-    /// back.
+    /// Limits every reported time to `wall`. Reports that are ahead of it may be from before the clocks were set back.
     pub(super) fn cap(&mut self, now: Time, wall: WallTime) {
         for report in self.0.values_mut() {
             *report = (extrapolate(*report, now).min(wall), now);
@@ -56,7 +58,8 @@ impl Clocks {
 }
 
 impl Timekeeper {
-    /// Handles a member's report of its wall clock. Between voters, it also checks whether a clock has been set.
+    /// Handles a member's report of its wall clock. If both nodes are voters, it also checks whether the difference
+    /// between their clocks has changed, and then schedules new readings (`readings`).
     pub(crate) fn on_clock_report(
         &mut self,
         state: &Replicated,
@@ -109,8 +112,9 @@ impl Timekeeper {
         now: Time,
     ) -> Option<WallTime> {
         let majority_time = self.voters_time(state, hard_state, now)?;
-        // Entries never move the log's time back. If the clocks are well behind it, proposing their time would leave it
-        // standing still, and no TTL would run out. So until a rewind, extrapolate the log's own time instead.
+        // Ordinary entries never move the log's time back. If the clocks are well behind it, entries with their time
+        // would leave it standing still, and no TTL would run out. So until a `Rewind` entry sets it back, advance the
+        // log's own time by the monotonic clock instead.
         let behind_threshold = hard_state.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
         let are_clocks_behind = majority_time.0 < behind_threshold;
         Some(self.log_time.extrapolated(now).filter(|_| are_clocks_behind).unwrap_or(majority_time))
@@ -123,8 +127,8 @@ impl Log {
         self.time.clocks.estimate(now, node)
     }
 
-    /// If this node's clock and those of a majority of the voters are well behind the log's time, returns the latest
-    /// time among those clocks.
+    /// Checks whether this node's clock and those of a majority of the voters are more than `STEP_MILLISECONDS_MIN`
+    /// behind the log's time. If so, returns the latest time among this node's clock and the slowest majority's.
     pub(crate) fn clocks_behind_log(
         &self,
         state: &Replicated,
@@ -134,7 +138,7 @@ impl Log {
         let behind_threshold =
             WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
         let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < behind_threshold)?;
-        // The earliest time that a majority of the clocks does not exceed.
+        // The latest clock of the slowest majority: with three voters, the second slowest.
         let majority_time = self
             .time
             .voters_clocks(state, hard_state, now)
@@ -143,11 +147,11 @@ impl Log {
         (majority_time < behind_threshold).then_some(majority_time.max(own))
     }
 
-    /// Handles a jump of this node's clock: schedules a report to the voters and a reading of their clocks, even if the
-    /// log is idle.
+    /// Handles a jump of this node's clock. Even if the log is idle, this node must report its new time to the voters
+    /// and, if it votes, read their clocks again. This schedules both.
     pub(crate) fn on_clock_set(&mut self, now: Time) {
-        // Pretend that the last progress report had an impossible slot count. The next poll then sees a change and
-        // sends a new report, which carries the time.
+        // The time travels in progress reports, which the poll sends when the progress has changed. Force one by
+        // pretending that the last report had an impossible slot count.
         self.progress.last_sent = (u64::MAX, None);
         if self.group().is_some() {
             self.time.readings.schedule_recheck(now);

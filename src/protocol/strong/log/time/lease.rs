@@ -1,18 +1,24 @@
-//! Chooses the *start* of a relative TTL, the time from which it counts. Entries carry a start from wire level 28.
+//! Chooses the *start* of a relative TTL: the wall time from which the TTL counts. From wire level 28, the voter that
+//! proposes a log entry puts this start into the entry.
 //!
-//! Keys expire by lower bounds of the voters' clocks (`clock`). That time lags when a reading was delayed, or a slow
-//! clock is needed for a majority, and later jumps forward. A TTL that counted from it would end early, and a lock
-//! could be taken twice.
+//! Keys expire by the log's time, which comes from lower bounds of the voters' clocks (`clock`). The log's time lags
+//! behind the real time if a voter's report was delayed, or if the majority has to include a slow clock. Later it jumps
+//! forward. Suppose that it lags by 3 s when a client takes a lock for 10 s. If the TTL counted from the log's time,
+//! the lock could expire after 7 s, and a second client could take it while the first still relies on it.
 //!
-//! So a TTL counts from the earliest time that a majority's *upper* bounds do not exceed: with three voters, from the
-//! second lowest bound. If most clocks are correct, any majority includes a correct one, so that time is not too early.
+//! So the proposer uses upper bounds of the voters' clocks instead. It takes the earliest time that the bounds of a
+//! majority do not exceed: with three voters, the second lowest bound. If most clocks are correct, that majority
+//! includes a correct one, so the start is not before the real time.
 //!
-//! The upper bounds come from *readings*, the voters' replies to requests for their clocks (`readings`). For a voter
-//! without a current reading, an *estimate* from its last known offset may be used. Clocks that differ by at most the
-//! allowed *skew* count as equal.
+//! The bounds come from *readings*, the voters' replies to requests for their clocks (`readings`). If a voter has no
+//! valid reading, for example because it is down, the proposer may *estimate* its clock from how far that clock was
+//! ahead of its own when it was last read. Clocks that differ by at most `SKEW_MILLISECONDS_MAX`, the allowed *skew*,
+//! count as equal.
 //!
-//! The proposer extrapolates earlier readings, which makes them too low if its virtual machine was paused since. From
-//! wire level 29, before it replies, it therefore *confirms* the start against readings from after the command arrived.
+//! A reading may be seconds old, so the proposer adds the time that has passed since on its own monotonic clock. If its
+//! virtual machine was paused meanwhile, that clock has missed the pause, and the start is too early. From wire level
+//! 29, the proposer therefore checks the start against new readings before it replies to the client
+//! (`requests::leases`).
 
 use std::time::Duration;
 
@@ -30,41 +36,46 @@ use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::VOTERS_MAX;
 use crate::protocol::wire::notice::Notice;
 
-/// The time between two requests while there are enough readings.
+/// The time between two requests for readings, while this voter has enough valid ones.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long writes wait for the remaining voters if the clocks of a majority disagree.
+/// If a majority has replied but its clocks disagree, a write waits this long for the readings of the remaining voters.
+/// Slow links extend the wait.
 const STRAGGLER_TIME: Duration = Duration::from_millis(250);
 
-/// How far the start may lie ahead of the log's time. With a voter down, one fast clock could otherwise keep keys for
-/// years.
+/// How far the start may lie ahead of the log's time. With one of three voters down, the start can be the later of only
+/// two clocks. Without this limit, a clock that is years ahead would then keep keys for years.
 const LEAD_MILLISECONDS_MAX: u64 = 60_000;
 
 /// The current time according to a majority of the voters' clocks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MajorityTime {
-    /// The earliest time that a majority does not exceed, counting the estimates for missing readings.
+    /// The earliest time that the clocks of a majority do not exceed. Voters without a reading count with their
+    /// estimates.
     wall: WallTime,
-    /// The same, counting only real readings. It is never before `wall`.
+    /// The same without the estimates. It is never before `wall`.
     without_estimates: WallTime,
-    /// The time of the slowest clock.
+    /// The time of the slowest clock, including the estimates.
     earliest: WallTime,
-    /// Whether a further reading may still outvote a fast clock.
+    /// Whether a linked voter has no usable reading yet, and `STRAGGLER_TIME` has not passed. If that voter's clock is
+    /// among the slower ones, its reading will lower `wall`.
     pub(crate) expects_more: bool,
 }
 
 impl MajorityTime {
-    /// Whether a TTL that counts from `start` lasts its full length for a request that was sent `age` ago. That is so
-    /// if `start` is at most `age`, plus the allowed skew, before the present time.
+    /// Whether `start`, which this voter chose `age` ago, was not too early. The majority's time may have advanced by
+    /// `age` since then, plus the allowed skew. If it is further ahead, the TTL would end early.
     pub(crate) fn confirms(&self, start: WallTime, age: Duration) -> bool {
         self.wall.0.saturating_sub(start.0) <= age.as_millis() as u64 + SKEW_MILLISECONDS_MAX
     }
 
-    /// Like [`Self::confirms`], for a repeated request whose start another voter chose.
+    /// Like [`Self::confirms`], for a request that was sent again after another voter had already chosen its `start`.
+    /// Here `age` is the time since the client's node received the request.
     ///
-    /// If that voter was paused, its start is the time at which the pause began. The request may have been sent at any
-    /// point of the pause, so the start can be too early by even a tiny amount. So this does not allow the usual skew.
-    /// If the clocks agree, it uses the slowest, and so allows only the difference that they really show.
+    /// If that other voter was paused, `start` is the time at which its pause began. The client may have sent the
+    /// request at any point of the pause, such as 20 ms into it. The TTL is then 20 ms too short, which the usual
+    /// allowance for skew would hide. So this check has no such allowance. Instead, if the clocks agree within the
+    /// skew, it compares `start` with the slowest of them, and so tolerates only the difference that they really show.
     pub(crate) fn confirms_repeat(&self, start: WallTime, age: Duration) -> bool {
         let clocks_agree = self.wall.0.saturating_sub(self.earliest.0) <= SKEW_MILLISECONDS_MAX;
         let now = if clocks_agree { self.earliest } else { self.wall };
@@ -86,8 +97,9 @@ impl Timekeeper {
         }
         let bound = |_, reading: &Reading| reading.upper_bound(state, peers);
         let time = self.majority_time(state, peers, hard_state, state.now(), bound)?;
-        // An estimate may have drifted by the allowed skew. So use the estimates only if they lower the time by more
-        // than that, which means that they outvote a fast clock.
+        // An estimate may have drifted by up to the allowed skew, so prefer the real readings. If the estimates lower
+        // the time by more than the skew, drift is not the cause: a fast clock had set the time, and the estimates
+        // complete a majority without it.
         let is_outvoted = time.without_estimates.0 - time.wall.0 > SKEW_MILLISECONDS_MAX;
         let start = if is_outvoted { time.wall } else { time.without_estimates };
         let limit = self.latest_allowed_start(state, hard_state)?;
@@ -102,8 +114,9 @@ impl Timekeeper {
         Some(start.min(limit))
     }
 
-    /// Returns the majority's time for confirming an entry, given when it was proposed and applied. It uses the lower
-    /// bounds of the readings that were requested since the proposal.
+    /// Returns the majority's time against which an entry's TTL start is checked, or `None` if too few readings are
+    /// usable. `proposed_at` and `applied_at` say when this voter proposed and applied the entry. Only readings that
+    /// were requested since the proposal are used, with their lower bounds.
     pub(crate) fn majority_time_after(
         &self,
         state: &Replicated,
@@ -114,9 +127,10 @@ impl Timekeeper {
         let (now, delay) = (state.now(), state.transfers().queue_delay(state.now()));
         let bound = |node, reading: &Reading| {
             let round_trip = peers.live(node).map(|link| link.round_trip).unwrap_or_default();
-            // A reading that was requested with the entry counts only if it shows the voter's usual offset. A larger
-            // offset may come from a slow network or from a pause of this node. In that case only a second reading
-            // counts, which was requested after the entry was applied.
+            // A reading that was requested together with the entry is usable only if the voter's clock is no further
+            // ahead of this node's than usual. If it is, the request may have been slow, or this node may have been
+            // paused, and the reading cannot tell which. This node then needs a second reading, which it requests after
+            // it has applied the entry.
             let is_usable = reading.requested_at >= applied_at
                 || reading.requested_at >= proposed_at && reading.keeps_offset(round_trip + delay);
             is_usable.then(|| reading.lower_bound(now))
@@ -133,8 +147,9 @@ impl Timekeeper {
         Some(WallTime(log_time.0.saturating_add(LEAD_MILLISECONDS_MAX)))
     }
 
-    /// Combines this node's clock with the readings for which `bound` returns a time. Returns `None` if they are not a
-    /// majority. `since` is when the wait for the readings began.
+    /// Computes the majority's time from this node's clock and from the readings for which `bound` returns a time.
+    /// Returns `None` if those clocks are fewer than a majority; estimates do not count towards that. `since` is when
+    /// the caller began to wait for the readings.
     fn majority_time(
         &self,
         state: &Replicated,
@@ -184,7 +199,8 @@ impl Log {
     ) -> bool {
         let upper_bound = |_, reading: &Reading| reading.upper_bound(state, peers);
         let time = self.time.majority_time(state, peers, hard_state, since, upper_bound);
-        // If the clocks disagree, wait for the remaining voters, which may outvote a fast one.
+        // If the clocks disagree, one of them may be fast. Wait for the remaining voters, so that a majority can form
+        // without that clock.
         let has_enough_readings = time.is_some_and(|time| {
             !time.expects_more || time.wall.0 - time.earliest.0 <= SKEW_MILLISECONDS_MAX
         });
@@ -193,8 +209,9 @@ impl Log {
         has_enough_readings
     }
 
-    /// Requests readings from all voters, because those requested with an entry were not enough when it was applied.
-    /// The first such request goes out at once, and repeats at `RETRY_INTERVAL`.
+    /// Requests new readings from all linked voters. Call it while an entry that was applied at `applied_at` lacks the
+    /// readings to confirm its TTL start. The first request after `applied_at` goes out at once, and later ones every
+    /// `RETRY_INTERVAL`.
     pub(crate) fn repeat_reading_requests(
         &mut self,
         state: &mut Replicated,

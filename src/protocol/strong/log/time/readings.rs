@@ -1,17 +1,21 @@
 //! Reads the other voters' clocks by request and reply, which gives a lower and an upper bound for each. These messages
 //! exist from wire level 28.
 //!
-//! The request and the reply are *probes*, and the result is a *reading*. The voter read its clock at some time between
-//! the two. So dating the reading by the request gives an upper bound, and dating it by the reply a lower one. A
-//! voter's *offset* is how far its clock is ahead of this node's. Offsets within the allowed *skew* count as equal.
+//! A request or its reply is a `ClockProbe`, and the result is a `Reading`. The other voter reads its clock at an
+//! unknown moment of the round trip. For example, A sends a request when its clock shows 1000 ms, and gets B's reply
+//! "1030" at 1020. If B read its clock just before the reply arrived, that clock now shows 1030: the lower bound. If B
+//! read it just after the request left, it now shows 1050: the upper bound.
 //!
-//! A voter requests readings while it has commands that need them (`lease`), and when a clock seems to have been set.
-//! From level 29, a request and its reply can also be piggybacked on the next consensus message, and then cost no
-//! message of their own.
+//! A voter's offset is how far its clock is ahead of this node's, here between 10 and 30 ms. Clocks count as equal if
+//! they differ by at most the allowed skew, `SKEW_MILLISECONDS_MAX`.
 //!
-//! The clock of a voter that is down is *estimated* from its last reading, as long as the other clocks have kept their
-//! offsets since before that reading was requested. So a wrong clock that a majority has outvoted stays outvoted when
-//! one voter of that majority goes down.
+//! A voter requests readings when it has to choose the time from which a TTL counts (`lease`), and when some clock
+//! seems to have been set. From level 29, a request and its reply can also be piggybacked on the next consensus
+//! message, and then cost no message of their own.
+//!
+//! A voter that is down gives no readings, so its clock is estimated from its last known offset. Suppose that A and B
+//! have correct clocks, and C's is an hour ahead. If B goes down, the estimate of B's clock still lets A outvote C.
+//! There is an estimate only if no offset has been seen to change since B's last reading was requested.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,7 +41,7 @@ pub(crate) const PROBE_PREFIX: &[u8] = b"QT\x01";
 /// How long a reading stays valid. Two clocks drift apart by about 1 ms in that time.
 const READING_LIFETIME: Duration = Duration::from_secs(10);
 
-/// The time between two requests while replies are missing.
+/// The time after which requests are repeated, while replies are missing.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The allowed skew: the most by which two clocks may differ and still count as equal.
@@ -54,8 +58,8 @@ pub(crate) struct ClockProbe {
     requester_wall: WallTime,
     /// The replying voter's wall clock. `None` in a request.
     reading: Option<WallTime>,
-    /// Present if the reply may wait for a consensus message, which is possible from wire level 29. In the reply, it
-    /// says how long the reply has waited.
+    /// In a request, `Some` allows the voter to delay its reply until its next consensus message, which is possible
+    /// from wire level 29. In the reply, it says how long the voter has delayed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     held: Option<Duration>,
 }
@@ -68,10 +72,12 @@ pub(super) struct Reading {
     requester_wall: WallTime,
     /// The voter's wall clock.
     wall: WallTime,
+    /// The time from the request to the reply, without any time for which the voter delayed the reply.
     round_trip: Duration,
-    /// By how many milliseconds the voter's clock has been ahead of this node's, to within the skew.
+    /// The voter's known offset in milliseconds. It starts at 0, and is carried over from reading to reading until one
+    /// contradicts it by more than the allowed skew.
     offset: i64,
-    /// False once the link has ended, or a later reading has shown a change of any offset.
+    /// False once the link to the voter has ended, or a later reading has shown that any voter's offset has changed.
     is_current: bool,
 }
 
@@ -79,11 +85,11 @@ pub(super) struct Reading {
 #[derive(Debug, Default)]
 pub(super) struct Readings {
     by_voter: BTreeMap<NodeId, Reading>,
-    /// When a change of an offset was last seen. Earlier readings give no estimate.
+    /// When a reading last showed that a voter's offset had changed. Earlier readings give no estimate.
     steady_since: Option<Time>,
     /// When all voters were last asked.
     pub(super) requested_at: Option<Time>,
-    /// Since when all clocks need a new reading, even if no command needs one.
+    /// If set, every linked voter must be asked for a reading from this time or later, even if no command needs one.
     recheck_since: Option<Time>,
     /// The voters for which a request waits to be piggybacked on a consensus message.
     waiting_requests: BTreeSet<NodeId>,
@@ -108,6 +114,7 @@ impl Reading {
     pub(super) fn upper_bound(&self, state: &Replicated, peers: &Peers) -> Option<WallTime> {
         let (now, own) = (state.now(), state.wall());
         let extrapolated = |wall| extrapolate((wall, self.requested_at), now);
+        // `peers.slack` is the extra time that slow links get, here for one round trip.
         let is_recent =
             now.since(self.requested_at) <= READING_LIFETIME + peers.slack.times(1, now);
         let is_own_clock_steady =
@@ -121,14 +128,16 @@ impl Reading {
         extrapolate((self.wall, self.requested_at + self.round_trip), now)
     }
 
-    /// Whether the reply rules out that the offset has grown by more than the skew plus the expected network `delay`.
+    /// Whether this reading shows the voter's known offset. It may exceed that offset by the allowed skew plus `delay`,
+    /// the time that the request is expected to have spent in the network.
     pub(super) fn keeps_offset(&self, delay: Duration) -> bool {
         let growth = difference(self.wall, self.requester_wall).saturating_sub(self.offset);
         growth <= SKEW_MILLISECONDS_MAX as i64 + delay.as_millis() as i64
     }
 
-    /// Whether the two clocks are equal within the measurement's resolution. This node then uses its own clock for the
-    /// voter's. Healthy voters thus all start a TTL by their own clocks, and none reports a longer TTL than was set.
+    /// Whether the voter's clock and this node's are equal, as far as this reading can tell. This node then uses its
+    /// own clock in place of the voter's. If it used the slightly later upper bound, a TTL would start in its future,
+    /// and it could report a longer TTL than the client has set.
     fn agrees_with_own_clock(&self) -> bool {
         // Wall times are whole milliseconds, so rounding can add 1 ms at each clock.
         let resolution = (self.round_trip.as_millis() as u64 + 2).min(SKEW_MILLISECONDS_MAX);
@@ -141,8 +150,8 @@ impl Readings {
         self.by_voter.get(&node)
     }
 
-    /// Estimates the latest time that a voter's clock can show, assuming that it has kept its offset as the reachable
-    /// clocks have.
+    /// Estimates the latest time that a voter's clock can show when this node's shows `own_wall`. It assumes that the
+    /// voter has kept the offset of its last reading. Returns `None` if any offset has changed since that reading.
     pub(super) fn estimate(&self, node: NodeId, own: WallTime) -> Option<WallTime> {
         let reading = self.of(node).filter(|it| Some(it.requested_at) >= self.steady_since)?;
         let offset = difference(reading.wall, reading.requester_wall);
@@ -153,8 +162,9 @@ impl Readings {
         })
     }
 
-    /// Checks a time that a voter has sent without a request against its known offset. The message may have been
-    /// delayed, so a mismatch only triggers new readings. So does a reading from before the last change of an offset.
+    /// Checks whether `wall`, a time that a voter has reported without a request, fits that voter's known offset. A
+    /// mismatch does not prove that a clock was set, because the message may have been delayed. So it only schedules
+    /// new readings. They are also scheduled if this voter has not been read since an offset last changed.
     pub(super) fn check_reported_time(&mut self, state: &Replicated, node: NodeId, wall: WallTime) {
         let reading = self.of(node);
         let (offset, delay) = reading.map(|it| (it.offset, it.round_trip)).unwrap_or_default();
@@ -193,8 +203,8 @@ impl Readings {
         ]
     }
 
-    /// Stores a reading, unless a later one has overtaken it. If it shows that the voter's offset has changed, all
-    /// clocks must be read again.
+    /// Stores a reading, unless the reply to a later request has already arrived. If the reading shows that the voter's
+    /// offset has changed, all clocks must be read again.
     fn insert(&mut self, now: Time, node: NodeId, mut reading: Reading) {
         let previous = self.of(node);
         if previous.is_some_and(|previous| previous.requested_at > reading.requested_at) {
@@ -207,7 +217,8 @@ impl Readings {
         let nearest_offset = known_offset.clamp(offset_min, offset_max);
         reading.offset = known_offset;
         if nearest_offset.abs_diff(known_offset) > SKEW_MILLISECONDS_MAX {
-            // The cause may be that this node's clocks stood still. That makes all earlier readings too low.
+            // The offset has changed. Perhaps the voter's clock is fine, and this node's machine was paused with all
+            // its clocks. Extrapolating any earlier reading would then give too low a time, so invalidate them all.
             let earlier = self
                 .by_voter
                 .values_mut()
@@ -222,7 +233,8 @@ impl Readings {
 
 impl Timekeeper {
     /// Invalidates the reading of a peer whose link has ended. The link may have ended because this machine was paused
-    /// with all its clocks, which would make the reading too low.
+    /// with all its clocks, and extrapolating the reading would then give too low a time. Also forgets the readings of
+    /// nodes that are no longer voters.
     pub(crate) fn invalidate_reading(&mut self, hard_state: &HardState, peer: NodeId) {
         let Readings { by_voter, waiting_requests, waiting_replies, .. } = &mut self.readings;
         by_voter.entry(peer).and_modify(|it| it.is_current = false);
@@ -250,8 +262,8 @@ impl Log {
         }
     }
 
-    /// Requests readings together with the entry that is being proposed, so that a majority of them arrives no later
-    /// than its decision.
+    /// Requests readings together with the entry that this voter is proposing, so that a majority has replied by the
+    /// time that the entry is decided.
     pub(crate) fn piggyback_reading_requests(
         &mut self,
         state: &mut Replicated,
@@ -260,13 +272,13 @@ impl Log {
         output: &mut Output,
     ) {
         self.time.readings.waiting_requests.extend(linked_voters(peers, hard_state));
-        // This voter and the primary are two of the majority.
+        // The primary sends the entry to all voters, so all its requests get sent. A backup normally exchanges
+        // consensus messages only with the primary, which gives it two clocks: its own and the primary's.
         let further_voters_needed = hard_state.ledger.majority().saturating_sub(2);
         if further_voters_needed == 0 || self.is_primary(hard_state) {
             return;
         }
-        // A backup normally exchanges consensus messages only with the primary. So it sends separate requests to
-        // complete the majority, choosing the voters with the most recent and fastest replies.
+        // Send separate requests to complete the majority. Prefer the voters with the most recent and fastest replies.
         let primary = self.primary().and_then(|voter| hard_state.node_of(voter));
         let mut others: SmallVec<[NodeId; 8]> =
             linked_voters(peers, hard_state).filter(|node| Some(*node) != primary).collect();
@@ -280,8 +292,11 @@ impl Log {
         }
     }
 
-    /// Reads all clocks while one seems to have been set, so that a majority has checked that clock before a voter goes
-    /// down. Gives up after `READING_LIFETIME`.
+    /// While a recheck is scheduled, repeats the requests until all linked voters have replied. Gives up after
+    /// `READING_LIFETIME`.
+    ///
+    /// The recheck does not wait for a command that needs readings. If a voter went down in the meantime, its last
+    /// reading would be from before the clock was set, and would give no estimate.
     pub(crate) fn poll_readings(
         &mut self,
         state: &mut Replicated,
@@ -304,7 +319,8 @@ impl Log {
         }
     }
 
-    /// Replies to a request, at once or with the next consensus message, or stores the reading in a reply.
+    /// Handles a request or a reply. A request is answered at once, or with the next consensus message if it allows
+    /// that. A reply is stored as a reading.
     pub(crate) fn receive_clock_probe(
         &mut self,
         state: &mut Replicated,

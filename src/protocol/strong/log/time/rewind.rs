@@ -1,14 +1,19 @@
 //! Sets the log's time back after the clocks of a majority were set back.
 //!
-//! Entries only move the log's time forward, so TTLs would stand still until the clocks caught up. While the log is
-//! ahead, proposers advance it by their monotonic clocks instead. Then a [`Rewind`] entry sets it back. At every voter
-//! alike, that entry
-//! - deletes the keys that had expired and would otherwise reappear;
-//! - moves back the deadlines that were set by the wrong time, so their TTLs keep running. These are the ones written
-//!   since the proposer saw the time jump forward, or since it started.
+//! Keys expire by the log's time, which ordinary entries only move forward. Suppose that the clocks wrongly show 13:00
+//! and are corrected to 12:00. The log's time would then stand at 13:00 for an hour, and no TTL would run out. To
+//! prevent that, proposers first keep advancing the log's time by their monotonic clocks. Once the correction has
+//! lasted long enough, a voter proposes a `Rewind` entry, which sets the log's time back by the hour.
 //!
-//! A rewind waits while any member has declared keys purgeable that expire after the new time (`lifecycle::expiry`).
-//! Otherwise one voter could still store a key that another has purged, and they would delete different keys.
+//! Every voter applies that entry in the same way:
+//! - It deletes the keys with a deadline between the new time and the old. They had expired, and would reappear.
+//! - It moves later deadlines back by the hour if they were computed from the wrong time, so that their TTLs keep their
+//!   length. These are taken to be the deadlines written since the proposer last saw the log's time jump forward, or
+//!   else since it started. Older deadlines stay.
+//!
+//! Each voter purges expired keys at its own pace (`lifecycle::expiry`). If one had purged a key that the rewind is to
+//! delete and another had not, they would write different cells for the same entry. So no rewind is proposed while any
+//! member has declared keys purgeable whose deadline is after the new time.
 
 use std::time::Duration;
 
@@ -31,22 +36,26 @@ use crate::protocol::wire::notice::Notice;
 /// The least time for which the log must be ahead before a rewind, so that a delayed message cannot cause one.
 const CONFIRMATION_MIN: Duration = Duration::from_secs(2);
 
-/// Before a rewind, the clocks must keep their new time for as long as they kept the old one, but at most for this
-/// time. If the log followed a brief error, it would move deadlines back, and those keys would expire early when the
-/// clocks are corrected.
+/// The longest time for which the log must be ahead before a rewind.
+///
+/// It may be the new time that is wrong. A rewind to it would move deadlines back, and those keys would expire early
+/// once the clocks are corrected. So the clocks must keep their new time for as long as they had kept the old one,
+/// within `CONFIRMATION_MIN` and this limit.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(600);
 
 /// One voter's observations of the log's time.
 #[derive(Debug, Default)]
 pub(super) struct LogTime {
-    /// A recent time of the log, and when it was seen.
+    /// A recent time of the log, and the monotonic time at which this voter saw it.
     anchor: Option<(WallTime, Time)>,
     /// The log's Lamport counter when its time last jumped forward, or was first seen. A rewind moves the deadlines
     /// that were written after it.
     counter_at_jump: Lamport,
-    /// When `counter_at_jump` was set, or `None` once a rewind has been proposed.
+    /// When `counter_at_jump` was set. A proposed rewind resets it to `None`, so that a retry waits only for
+    /// `CONFIRMATION_MIN`.
     jumped_at: Option<Time>,
-    /// Since when the log is ahead of the clocks, or when a rewind was last proposed.
+    /// Since when the log's time has been ahead of the clocks, or when a rewind was last proposed. `None` if it is not
+    /// ahead.
     ahead_since: Option<Time>,
 }
 
@@ -77,13 +86,15 @@ impl Timekeeper {
         let is_steady =
             |expected: WallTime| ledger.wall.0.saturating_sub(expected.0) <= STEP_MILLISECONDS_MIN;
         let jumped = !time.extrapolated(now).is_some_and(is_steady);
+        // The log has used one Lamport counter for each of the `count` cells that it has written in this strong epoch.
         if jumped && let Some(strong_epoch) = &ledger.opened {
             time.jumped_at = Some(now);
             time.counter_at_jump =
                 Lamport(strong_epoch.lamport.0.saturating_add(strong_epoch.count));
         }
-        // While the log is ahead, proposers extrapolate its time from `anchor`. An entry's time is already old when the
-        // entry is applied, so moving the anchor to it would lose the latency of each commit.
+        // While the log is ahead of the clocks, proposers compute each entry's time from `anchor`. That time is already
+        // one commit latency old when the entry is applied. If `anchor` moved to it, the log's time would fall behind
+        // by that latency with every entry. So keep the old `anchor` then, unless the time has jumped.
         if jumped || !time.is_ahead() {
             time.anchor = Some((ledger.wall, now));
         }
@@ -91,8 +102,11 @@ impl Timekeeper {
 }
 
 impl Log {
-    /// Proposes a rewind if the log has stayed ahead of the clocks. When it first notices that, it returns the clocks'
-    /// time instead, and the caller proposes an empty call with that time.
+    /// Proposes a rewind if the log's time has been ahead of the clocks for long enough. Only a voter that can propose
+    /// does this.
+    ///
+    /// When it first finds the log ahead, it returns the clocks' time, and otherwise `None`. The caller then proposes
+    /// an entry that writes nothing, which makes the voters report their clocks again.
     pub(crate) fn poll_rewind(
         &mut self,
         state: &Replicated,
@@ -108,12 +122,11 @@ impl Log {
             self.time.log_time.ahead_since = None;
             return None;
         };
-        // This cannot advance the log's time, but sets `anchor` if there is none.
+        // `to` is before the log's time, so this does not advance it. It only sets `anchor`, if there is none yet.
         self.time.advance_log_time(hard_state, now, to);
         let time = &self.time.log_time;
         let (Some(ahead_since), Some(from)) = (time.ahead_since, time.extrapolated(now)) else {
             self.time.log_time.ahead_since = Some(now);
-            // The voters report their clocks again when they have applied the empty call.
             return Some(to);
         };
         let old_time_kept_for = time.jumped_at.map_or(Duration::ZERO, |at| ahead_since.since(at));
@@ -128,7 +141,8 @@ impl Log {
         None
     }
 
-    /// Applies a `Rewind` entry, unless it is stale. Returns the cells to write, and a notice for the operator.
+    /// Applies a `Rewind` entry. Returns the cells to write, and a notice for the operator. Returns `None` if the entry
+    /// is stale: the epoch has ended, or another rewind was applied after this one was proposed.
     pub(crate) fn rewind(
         &mut self,
         state: &Replicated,
@@ -142,15 +156,19 @@ impl Log {
         {
             return None;
         }
+        // The log's time may have advanced since the proposal, so set it back by the difference, and not to
+        // `rewind.to`.
         let step_milliseconds = rewind.from.0.saturating_sub(rewind.to.0);
         let old_time = ledger.wall.max(rewind.from);
         let new_time = WallTime(old_time.0 - step_milliseconds);
         (ledger.wall, ledger.rewinds) = (new_time, ledger.rewinds.wrapping_add(1));
         self.mark_hard_state_changed();
         self.time.reset_log_time();
+        // The other voters' clock reports may still show the old time.
         self.time.clocks.cap(now, new_time);
-        // Returns the cell that deletes an expired key, or that moves back a deadline which was computed from the wrong
-        // time. A `Slot` is a key's index in the store.
+        // Returns the cell to write for one key with a deadline, if any. It deletes a key that had expired or that a
+        // flush hides, and moves back a deadline that was computed from the wrong time. A `Slot` is a key's number in
+        // the store.
         let adjust = |(deadline, slot): (u64, Slot)| {
             let key = state.store().key_at(slot)?;
             let stamp = state.store().deadline_stamp(&key)?;
