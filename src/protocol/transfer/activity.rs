@@ -1,9 +1,8 @@
-//! Records when slow work that a request may be waiting for was last seen in progress, on this node or by a peer's
-//! report.
+//! Records when each kind of slow work was last seen in progress, so that requests that wait for it do not time out.
 //!
-//! A large transfer or a long command can outlast a request's usual timeout, so such work extends the deadline. Other
-//! traffic does not, or it would hide a lost request. Each caller picks the kinds of work that its request depends on;
-//! see `view`.
+//! A large transfer or a long command can outlast a request's usual timeout. A request's deadline is therefore extended
+//! while such work goes on, either on this node or, by its report, on a peer. Other traffic extends no deadline, or it
+//! would hide a lost request. The methods in `view` select the kinds of work that a given request depends on.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,11 +14,12 @@ use crate::protocol::model::time::Time;
 /// timeout.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 
-/// The maximum number of pending ID ranges to keep. Dropping some is harmless, because a peer repeats its report every
-/// second.
+/// The maximum length of `Activity::pending`. Dropping the oldest ranges is harmless, because a peer reports again
+/// every second which requests still wait there.
 const RANGES_MAX: usize = 16_384;
 
-/// The IDs of forwarded requests or routed batches, as inclusive ranges. Each sender counts up from a random number.
+/// The IDs of forwarded requests or routed batches, as inclusive ranges. Each sender numbers its requests consecutively
+/// from a random start, so a few ranges describe many IDs.
 #[derive(Clone, PartialEq, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct RequestIds(Vec<(u64, u64)>);
 

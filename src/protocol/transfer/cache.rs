@@ -1,7 +1,8 @@
 //! Caches the *parts* that a node has recently sent or received. A part is a large section of a message, named by its
 //! hash. A cache miss only costs another transfer.
 //!
-//! A part is *idle* if no transfer uses it. A *sweep* drops idle parts that have expired or exceed the size limit.
+//! A part is *idle* if no transfer uses it. From time to time, `sweep` drops the idle parts that have expired, and then
+//! more of them until the rest fit a size limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +20,13 @@ use crate::protocol::model::time::Time;
 /// The maximum total size of idle parts. It fits three log entries of the largest size.
 const IDLE_BYTES_MAX: usize = 48 << 20;
 
-/// The share of the node's memory limit that idle parts may use.
+/// The size limit for idle parts under `--max-memory`: a sixteenth of it, but at least 4 MiB.
 const IDLE_SHARE: Share = Share { divisor: 16, bytes_min: 4 << 20 };
-/// The share is raised, up to `IDLE_BYTES_MAX`, so that this many parts the size of the largest idle part fit.
+/// If parts are large, that limit is raised so that the largest idle part would fit this many times. It never exceeds
+/// `IDLE_BYTES_MAX`.
 const IDLE_PARTS_MIN: usize = 3;
 
-/// A sweep is due once the parts added since the last sweep exceed the limit on idle parts divided by this.
+/// An insert first sweeps the cache if the parts added since the last sweep fill `1 / SWEEP_DIVISOR` of the size limit.
 const SWEEP_DIVISOR: usize = 4;
 
 /// How long a message's parts stay cached, per byte of the message, so that the other voters can fetch them too. This
@@ -34,11 +36,11 @@ const TIME_PER_BYTE: Duration = Duration::from_micros(4);
 /// The upper limit on the time computed from `TIME_PER_BYTE`.
 const TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Identifies a part. Names sort by the part's length, `bytes`, first.
+/// Identifies a part by its length (`bytes`) and two hashes. Names sort by length first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct PartName {
     pub(super) bytes: usize,
-    /// XXH3. It finds a cached part without the cost of `hash`, and detects damage.
+    /// XXH3, which is much cheaper than `hash`. It serves to look up a cached part, and to detect damage in transit.
     checksum: u64,
     /// BLAKE3, so that a client cannot craft two values with the same name.
     #[serde(with = "serde_bytes")]
@@ -58,8 +60,8 @@ pub(super) struct CachedPart {
     pub(super) part: Arc<Part>,
     /// The peers that have referred to the part in a message, or were offered it.
     holders: SmallVec<[NodeId; 2]>,
-    /// Whether the part belongs to a *staged* log entry, one that its proposer sends to all voters in advance. Other
-    /// messages then only name the part, and a peer that lacks it requests it.
+    /// Whether the part belongs to a *staged* log entry: one that its proposer sends to all voters in advance. Later
+    /// messages then carry only the part's name, and a peer that lacks the part requests it.
     pub(super) is_staged: bool,
     last_used: Time,
     expires: Time,
@@ -75,8 +77,8 @@ pub(super) struct Cache {
 }
 
 impl PartName {
-    /// Returns a lookup key with the length and checksum of `bytes` and a zero hash: the lowest name that they could
-    /// have.
+    /// Returns a name with the length and checksum of `bytes`, and zeros in place of the expensive hash. It sorts no
+    /// higher than their real name, so `find_by_checksum` can search from it.
     pub(super) fn lookup_key(bytes: &[u8]) -> Self {
         Self { bytes: bytes.len(), checksum: XxHash3_64::oneshot(bytes), hash: [0; 32] }
     }
@@ -109,7 +111,8 @@ impl CachedPart {
     }
 }
 
-/// Returns how long to cache the parts of a message of size `bytes`, given the link's stall timeout.
+/// Returns how long to cache the parts of a message of size `bytes`. `stall_timeout` is the time without progress after
+/// which a transfer on the link counts as stalled.
 pub(super) fn lifetime(bytes: usize, stall_timeout: Duration) -> Duration {
     stall_timeout + TIME_MAX.min(TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX))
 }
@@ -193,6 +196,8 @@ impl Cache {
         self.added_bytes = 0;
     }
 
+    /// Returns the size limit for idle parts. With `--max-memory` of 128 MiB it is 8 MiB, but 48 MiB if the largest
+    /// idle part has 16 MiB.
     fn idle_bytes_max(&self, largest_idle_bytes: usize) -> usize {
         IDLE_SHARE
             .of(self.memory_limit)

@@ -1,12 +1,14 @@
 //! The wire format of large-value transfers: a fixed prefix, then a `Frame` in MessagePack.
 //!
 //! A sender *offers* a message whose large *parts* are replaced by their names, and the receiver fetches the missing
-//! parts in *pieces*. A *mark* is a number that the receiver returns in an `Ack`, for flow control.
+//! parts in *pieces*. For flow control, the sender attaches a number, a *mark*, to some frames. The receiver returns it
+//! in an `Ack`, which tells the sender that the bytes up to that frame have left the network.
 //!
-//! Several receivers can share the work: each fetches one *stripe* of a part from its *source*, the sender, and is that
-//! stripe's *forwarder* for the others (see `stripes`). *Padding* is filler that measures a link's rate.
+//! Several receivers can divide the work. Each fetches one *stripe* of a part from its *source*, the offer's sender,
+//! and is that stripe's *forwarder* for the others (see `stripes`). *Padding* is filler that measures a link's rate.
 //!
-//! In the comments on `Frame`, "if it is lost" refers to that frame.
+//! In the comments on `Frame`, "the sender" usually means the sender of that frame, and "if it is lost" refers to that
+//! frame.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

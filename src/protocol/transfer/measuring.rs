@@ -1,9 +1,13 @@
 //! Updates and queries the estimates of each link's round trip, loss and rate. Round trips are measured with pings, and
 //! rates by requesting *padding* (filler bytes) from the peer.
 //!
-//! A node's own traffic can fill a queue, and so make a link look slower than it is. Samples that are taken while the
-//! node is *loaded* therefore do not normally raise a round-trip estimate. They only leave an *unconfirmed rise*, which
-//! this module checks by further measurements.
+//! A node's own traffic can fill a queue, and so make a link look slower than it is. The node is *loaded* while its
+//! traffic is high enough for that, and then normally ignores round-trip samples above the estimate. But the link may
+//! really have become slower. If several long samples in a row were ignored, the link has an *unconfirmed rise*, which
+//! this module checks in two ways:
+//! - It pings the peer shortly after a transfer has ended, when the queues have drained.
+//! - If no rate is known, it measures one. With a rate, the node can tell that its traffic is too low to fill a queue,
+//!   and accepts the samples again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +30,8 @@ impl Transfers {
         let is_measuring = self.awaits_padding(now);
         let state = &mut *self.0.lock();
         let State { links, queue_delay, load, is_loaded, link_test_until, .. } = state;
+        // During a link test, assume that there is a queue (see `expect_load`). That makes the node count as loaded
+        // below.
         if now < *link_test_until {
             queue_delay.observe(now, QUEUE_TIME);
         }
@@ -40,8 +46,9 @@ impl Transfers {
             }
         }
         let mut actions = Actions::default();
-        // A link seems slower, but this node's own traffic may be the cause. Transfers always fill a queue. Whether
-        // small messages do depends on the link's rate, so measure the rate if none is known.
+        // If a link has an unconfirmed rise, find out whether this node's traffic can be the cause. Transfers of large
+        // values always fill a queue, so there is nothing to find out while they run. Whether small messages fill one
+        // depends on the link's rate, so measure the rate if none is known.
         if fastest_rate.is_none()
             && !is_measuring
             && !queue_delay.was_busy(now, IDLE_TICKS_BEFORE_MEASURING * TICK)
@@ -62,8 +69,8 @@ impl Transfers {
         actions.send
     }
 
-    /// Until `until`, treats other members' transfers in a link test as this node's own load, so that their queues on a
-    /// shared medium do not raise the round-trip estimates.
+    /// Makes this node count as loaded until `until`, for `quorumor link test`. The test's transfers between other
+    /// members fill the queues of a shared medium such as Wi-Fi, which must not raise this node's round-trip estimates.
     pub(crate) fn expect_load(&self, until: Time) {
         self.0.lock().link_test_until = until;
     }
@@ -112,8 +119,10 @@ impl State {
     /// Sends the pings and loss reports that are due.
     fn send_pings_and_losses(&mut self, now: Time, actions: &mut Actions) {
         let Self { links, queue_delay, .. } = self;
+        // Pings came with the same wire level as stripes.
         for (peer, link) in links.iter_mut().filter(|(_, it)| it.supports_stripes()) {
-            // Ping if the estimate asks for it, or to check an unconfirmed rise while the queues are empty.
+            // Ping if the estimate wants an exact sample (an *echo*), or to check an unconfirmed rise while the queues
+            // are empty.
             if link.estimate.take_echo()
                 || queue_delay.is_between_transfers(now) && link.estimate.has_unconfirmed_rise()
             {

@@ -2,24 +2,27 @@
 //!
 //! A node has one [`Transfers`] for all of its shards. It sits between message encoding and the links.
 //!
-//! 1. The sender splits a message into an [`Outline`]: small inline segments, and *parts*, which are named by their
-//!    hash.
-//! 2. The sender *offers* the outline. The offer includes a part's bytes if the peer is not known to have them, they
-//!    are quick to send, and the flow-control window has room.
-//! 3. The receiver parks the message, and requests each missing part from one peer, however many messages refer to it.
+//! 1. The sender splits a message into an [`Outline`]. Short runs of bytes stay inline. Each long one becomes a *part*,
+//!    which is named by its hash.
+//! 2. The sender sends the outline in an *offer*. The offer includes a part's bytes if the peer is not known to have
+//!    them, they are quick to send, and the flow-control window has room.
+//! 3. The receiver sets the message aside until it has all its parts. It requests each missing part from one peer,
+//!    however many messages refer to it.
 //! 4. That peer sends the part in *pieces*, as the window allows.
 //! 5. The receiver restores the exact bytes of the message. The rest of the protocol sees only delay or loss.
 //!
-//! A large log entry is *staged*: transferred to the voters' caches before it is proposed.
+//! A large log entry is first *staged*: the proposer transfers it to the voters' caches, and proposes it afterwards.
 //!
 //! - `outline`, `frame`: splitting messages, and the wire format.
 //! - `cache`: the parts that this node has.
 //! - `sending`, `queue`, `window`: offers, pieces and flow control on one link.
-//! - `receiving`: parked messages, and the parts that they wait for.
-//! - `stripes`, `trial`: each receiver fetches one *stripe* of a part and forwards it to the others, where a trial
-//!   shows that to be faster.
-//! - `measuring`, `padding`: estimates of each link's round trip, loss and rate.
-//! - `activity`: the work that requests may be waiting for.
+//! - `receiving`: incomplete messages, and the parts that they wait for.
+//! - `stripes`: each receiver fetches one range of a part (a *stripe*), and forwards it to the other receivers.
+//! - `trial`: the sender measures whether stripes are faster than a whole copy for each receiver.
+//! - `measuring`, `padding`: estimates of each link's round trip, loss and rate. Padding is filler bytes that are sent
+//!   to measure the rate.
+//! - `activity`: records which transfers and long commands are in progress. A request that may be waiting for one of
+//!   them gets a later deadline.
 //! - `view`: one shard's interface to the transfers.
 
 mod activity;
@@ -69,21 +72,26 @@ use window::{QUEUE_TIME, QueueDelay};
 /// The interval of [`Transfers::tick`].
 pub(crate) const TICK: Duration = Duration::from_millis(500);
 
-/// Identifies the long-lived stream that carries pieces. Votes and pushes have priority over it.
+/// The id of the long-lived stream that carries pieces. It is a `RoundId` because `Lane::Exchange` names its streams by
+/// that type. Votes and pushes have priority over this stream.
 pub(crate) const PIECE_STREAM: RoundId = RoundId(u64::MAX - 16);
 
 /// A transfer has stalled after this time without a piece, plus 4 round trips.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The longest that anything waits for a transfer: a full request queue takes over 3 minutes at 20 Mbit/s.
+/// The longest that anything waits for a transfer. It must allow for a full queue of requests, which takes over 3
+/// minutes to send at 20 Mbit/s.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// For how many ticks a sender with long queues sends no pieces after it loses a peer. That peer may have been a
-/// primary, and replacing a primary takes over 100 round trips. If each of them waited in those queues, clients would
-/// time out.
+/// For how many ticks a node stops sending pieces when it loses a peer, if its pieces are causing long queues in the
+/// network.
+///
+/// The lost peer may have been a primary, and replacing a primary takes over 100 round trips. If each of them waited
+/// behind the pieces, clients would time out. The pause lets the queues drain.
 const FAILOVER_TICKS: u8 = 3;
 
-/// A shard's transfers count as continuing if they were seen within this many ticks.
+/// A node reports a shard's transfers to its peers only if it has already seen progress in that shard within this many
+/// ticks.
 const CONTINUING_TICKS: u32 = 3;
 
 /// A node's transfers in both directions. Clones share their state.
@@ -97,8 +105,8 @@ pub(crate) struct LinkProperties {
     pub(crate) round_trip: Duration,
     /// The link's wire level.
     pub(crate) level: u8,
-    /// Whether the link runs from this node's network port to the peer's: not through a relay, and not within one
-    /// machine.
+    /// Whether the link crosses the network straight to the peer: it is not relayed, and the peer is on another
+    /// machine. Only such links use stripes.
     pub(crate) is_direct: bool,
 }
 
@@ -115,7 +123,7 @@ pub(crate) struct Packet {
 pub(crate) struct Actions {
     pub(crate) send: Vec<Packet>,
     pub(crate) arrived: Vec<ArrivedMessage>,
-    /// A shard to wake, because a peer has confirmed its staged entry.
+    /// A shard to wake, because a peer has confirmed that it has a large log entry which the shard waits to propose.
     pub(crate) wake: Option<ShardId>,
 }
 
@@ -127,13 +135,15 @@ struct State {
     links: BTreeMap<NodeId, Sending>,
     receiving: Receiving,
     activity: Activity,
+    /// The time that messages currently wait in the network's queues because of transfers.
     queue_delay: QueueDelay,
     trial: StripeTrial,
-    /// The history of this node's traffic, from which `is_loaded` is derived.
+    /// The recent volume of this node's traffic, from which `is_loaded` is derived.
     load: Load,
     /// Whether this node's own traffic may have delayed the last round-trip samples.
     is_loaded: bool,
-    /// Until when a link test may fill queues with the transfers of other members.
+    /// Until this time a `link test` is running. Other members' transfers may then fill the network's queues, so this
+    /// node puts a longer round trip down to load, and not to a slower link.
     link_test_until: Time,
     /// The ticks until pieces are sent again; see [`FAILOVER_TICKS`].
     paused_ticks: u8,
@@ -145,7 +155,7 @@ impl Transfers {
         self.0.lock().links.entry(peer).or_default().set_link(properties);
     }
 
-    /// Registers a link as if it had been up for a long time, as a simulated comparison assumes.
+    /// Registers a link as if it had been up for a long time. A simulated cluster may begin with such links.
     #[cfg(any(test, feature = "cli"))]
     pub(crate) fn assume_link(&self, peer: NodeId, properties: LinkProperties) {
         self.link_up(peer, properties);
@@ -159,13 +169,15 @@ impl Transfers {
         if state.queue_delay.is_long() && state.links.values().any(|it| !it.is_empty()) {
             state.paused_ticks = FAILOVER_TICKS;
         }
-        // The lost peer may have been a forwarder, and so may have distorted the trial of stripes.
+        // The lost peer may have been forwarding stripes. Its failure would have made stripes look slower than they
+        // are, so discard what the trial has measured.
         state.links.values_mut().for_each(|it| it.trial_stats.discard_results());
         state.activity.busy.remove(&Some(peer));
         state.receiving.link_down(peer);
     }
 
-    /// Scales the limits on the cache and on the offers to slow peers to the node's `--max-memory`.
+    /// Sets the node's `--max-memory`. The limits on the cache, and on the bytes that are queued for a slow peer, scale
+    /// with it.
     pub(crate) fn limit_memory(&self, limit: Option<usize>) {
         self.0.lock().cache.memory_limit = limit;
     }
@@ -182,8 +194,8 @@ impl Transfers {
         })
     }
 
-    /// Returns the frame that offers a message to `to`, and its receipt, or `None` if too much is already queued for
-    /// that peer.
+    /// Returns the frame that offers a message to `to`, and a receipt that will show when that peer has all its parts.
+    /// Returns `None` if too much is already queued for that peer.
     pub(crate) fn offer(
         &self,
         now: Time,
@@ -192,7 +204,8 @@ impl Transfers {
     ) -> Option<(Bytes, Receipt)> {
         let (frame, receipt) = {
             let State { cache, links, trial, queue_delay, .. } = &mut *self.0.lock();
-            // The receivers that exchange stripes, and whether they must at first fetch everything from this node.
+            // `striping` has the receivers that exchange stripes, and whether they must at first fetch everything from
+            // this node. They must while the trial measures the rate of whole copies (`is_probing`).
             let striping = match &outline.forwarders[..] {
                 // A voter that has missed log entries can fetch stripes from the peers that still cache them.
                 _ if outline.kind == Kind::Log => {
@@ -211,7 +224,7 @@ impl Transfers {
         Some((frame.encode(), receipt))
     }
 
-    /// Handles a frame for which [`is_frame`] holds.
+    /// Handles a frame from a peer. The caller has checked it with [`is_frame`].
     pub(crate) fn receive(
         &self,
         now: Time,
@@ -238,7 +251,8 @@ impl Transfers {
                 receiving.on_offer(now, (from, &links[&from]), offer, cache, &mut actions)
             }
             Frame::Piece(piece) => {
-                // This node may be forwarding the part, so resume the peers that wait for more of it.
+                // This node may be forwarding the part. Peers that have been sent all that had arrived here can now be
+                // sent more.
                 let waiting =
                     links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
                 peers_to_serve.extend(waiting);
@@ -268,8 +282,10 @@ impl Transfers {
             Frame::Echo(sent) => {
                 let sent_at = Time::from_nanos(sent);
                 let sample = now.since(sent_at);
-                // A ping that was sent between two transfers counts as unloaded. Otherwise a steady writer of large
-                // values, such as a camera, would hide every change in a link's round trip.
+                // A ping that may have queued behind this node's own traffic does not show the link's real round trip,
+                // so tell the estimate whether the node was busy. A ping that was sent in the gap between two transfers
+                // does not count as busy. Otherwise a node that keeps writing large values, such as a camera, would
+                // always be busy, and would never notice a change of the round trip.
                 let is_busy = *is_loaded || queue_delay.was_busy(now, sample);
                 link.estimate.echo(sample, is_busy && !queue_delay.is_between_transfers(sent_at));
             }
@@ -305,8 +321,8 @@ impl Transfers {
         Ok(actions)
     }
 
-    /// Records that a long command is blocking one of this node's shards. Returns the frames that notify the peers,
-    /// unless the previous call was within half a tick.
+    /// Records that a long command is blocking one of this node's shards. Returns the frames that tell the peers, so
+    /// that their requests wait longer. Returns no frames if the previous call was less than half a tick ago.
     pub(crate) fn report_busy(&self, now: Time) -> Vec<Packet> {
         let (mut state, mut actions) = (self.0.lock(), Actions::default());
         if state.activity.busy.insert(None, now).is_none_or(|at| now.since(at) >= TICK / 2) {
@@ -316,8 +332,8 @@ impl Transfers {
         actions.send
     }
 
-    /// Retries stalled transfers, frees memory, and reports to the peers which shards and replies have transfers from
-    /// this node in progress. Returns the frames to send.
+    /// Retries stalled transfers and frees memory. Also tells the peers which of this node's transfers are still in
+    /// progress, so that the requests which wait for them do not time out. Returns the frames to send.
     pub(crate) fn tick(&self, now: Time) -> Vec<Packet> {
         let (state, mut actions) = (&mut *self.0.lock(), Actions::default());
         if state.paused_ticks > 0 {
@@ -370,7 +386,8 @@ impl State {
         }
     }
 
-    /// Records which requests are still being sent, and reports to each peer which of its replies are.
+    /// Keeps requests from timing out while they or their replies are in transit. Records which of its own requests
+    /// this node is still sending, and tells each peer which replies are still on their way to it.
     fn report_pending_requests(&mut self, now: Time, actions: &mut Actions) {
         let Self { links, activity, .. } = self;
         for (peer, link) in links.iter() {
@@ -382,7 +399,8 @@ impl State {
         }
     }
 
-    /// Records which shards have active transfers, and broadcasts those that peers may be waiting for.
+    /// Records which shards have active transfers. If this node is sending something that requests at other nodes may
+    /// be waiting for, it also names the shard to all peers.
     fn report_shard_progress(&mut self, now: Time, actions: &mut Actions) {
         let Self { links, receiving, activity, .. } = self;
         let catching_up = receiving
@@ -391,11 +409,11 @@ impl State {
         activity.last_fetch.extend(catching_up.map(|(shard, _)| (shard, now)));
         let last_progress = &mut activity.last_progress;
         let outgoing = || links.values().flat_map(|link| link.active_offers(now));
-        // A transfer is not reported on its first tick, so a short one causes no broadcast.
+        // Report a shard only if it was already active before this tick, so that a short transfer causes no broadcast.
         let was_already_active = |shard: &ShardId| {
             last_progress.get(shard).is_some_and(|at| now.since(*at) <= CONTINUING_TICKS * TICK)
         };
-        // No request waits for a push.
+        // Leave out pushes, because no request waits for them.
         let awaited =
             outgoing().filter(|(shard, kind)| *kind != Kind::Push && was_already_active(shard));
         let awaited = BTreeSet::from_iter(awaited.map(|(shard, _)| shard));

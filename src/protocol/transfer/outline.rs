@@ -1,8 +1,9 @@
 //! Splits an encoded message into an *outline*: inline segments and *parts*, the large sections that are cached and
 //! transferred by hash.
 //!
-//! Any split is correct, because the receiver only concatenates the segments. A good split turns a client's value into
-//! the same part in a request, a log entry, a push, a delta and a reply, so that it is sent only once.
+//! Any split is correct, because the receiver only concatenates the segments. But the same value may cross a link in
+//! several messages: a request, a log entry, a push, a delta and a reply. A good split cuts exactly at the value's ends
+//! in each of them. The part then has the same hash every time, and is sent only once.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ pub(crate) const VALUE_BYTES_MIN: usize = 8 << 10;
 /// A request or message above this size is *large*: others must not wait behind it.
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
 
-/// The minimum size of a part of a log entry. Replacing fewer bytes with a name would not save a packet.
+/// The minimum size of a part of a log entry. Replacing fewer bytes with their hash would not save a packet.
 const ENTRY_BYTES_MIN: usize = 768;
 
 /// A value is first searched for by this many leading bytes, which is cheaper than a search for all of it.
@@ -42,7 +43,7 @@ pub(crate) enum Subject {
     Cells(Arc<[Dot]>),
 }
 
-/// A message that has been split into inline bytes and named parts.
+/// A message that has been split into inline bytes and parts. A part's *name* is derived from its hash.
 #[derive(Debug)]
 pub(crate) struct Outline {
     pub(super) shard: ShardId,
@@ -54,12 +55,14 @@ pub(crate) struct Outline {
     pub(super) parts: Vec<(Bytes, Arc<Part>)>,
     /// The inline bytes after the last part.
     pub(super) tail: Bytes,
-    /// The receivers that exchange the message's large parts as stripes.
+    /// The receivers that each fetch only a stripe of the message's large parts, and forward it to the others.
     pub(super) forwarders: Vec<NodeId>,
 }
 
-/// Chooses the parts of a message, from front to back. Slices passed to its methods must point into the message unless
-/// stated otherwise.
+/// Chooses the parts of a message, from front to back.
+///
+/// The methods find a slice's position from its address. So a slice that is passed to them must point into the message,
+/// unless stated otherwise.
 pub(crate) struct MessageSplitter<'a> {
     shard: ShardId,
     kind: Kind,
@@ -75,13 +78,16 @@ impl Outline {
         self.parts.iter().map(|(_, part)| part.name)
     }
 
-    /// Lets these receivers exchange the message's large parts; see [`super::ShardTransfers::forwarders`].
+    /// Sets the receivers that forward stripes of the large parts to each other; see
+    /// [`super::ShardTransfers::forwarders`].
     pub(crate) fn striped(self, forwarders: &[NodeId]) -> Self {
         Self { forwarders: forwarders.to_vec(), ..self }
     }
 
-    /// Returns the lane for the offer. Pushes and deltas stay on `original_lane`, the lane of the unsplit message,
-    /// because the message may be the one that ends its stream.
+    /// Returns the lane (the stream) on which to send the offer, the frame that carries this outline.
+    ///
+    /// A push or a delta stays on `original_lane`, the lane of the unsplit message. The message may be the last on its
+    /// stream, and must then close that stream. Other offers use `Lane::Vote`, which does not queue behind bulk data.
     pub(crate) fn lane(&self, original_lane: Lane) -> Lane {
         if matches!(self.kind, Kind::Push | Kind::Delta) { original_lane } else { Lane::Vote }
     }
@@ -101,7 +107,8 @@ impl<'a> MessageSplitter<'a> {
         bytes >= ENTRY_BYTES_MIN
     }
 
-    /// Splits a log slot's batch. Consecutive small entries form one part if they reach `ENTRY_BYTES_MIN` together.
+    /// Splits `batch`, the encoded entries of one log slot. Consecutive small entries form one part if they reach
+    /// `ENTRY_BYTES_MIN` together.
     pub(crate) fn split_batch<'b>(
         &mut self,
         batch: &'b [u8],
@@ -184,7 +191,8 @@ impl<'a> MessageSplitter<'a> {
         }
     }
 
-    /// Makes `value` a part. The unprocessed bytes before it form another part if there are at least `gap_bytes_min`.
+    /// Makes `value` a part. The unprocessed bytes before it become another part if there are at least `gap_bytes_min`
+    /// of them, and otherwise stay inline.
     fn split_value(&mut self, value: &[u8], gap_bytes_min: usize) {
         let start = self.offset(value);
         self.split_at(start, gap_bytes_min);
@@ -220,8 +228,9 @@ fn large_arguments(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 fn large_strings(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         while bytes.len() >= VALUE_BYTES_MIN {
-            // `prefix_bytes` follow the marker. If `has_body`, they hold the length of a string that comes next.
-            // Otherwise they are the whole value, or a container's element count, and are skipped.
+            // Each value starts with a marker byte, and `prefix_bytes` more bytes follow. If `has_body`, those give the
+            // length of a string that comes next. Otherwise they are the whole value, or a container's element count,
+            // and are skipped. A container's elements follow as ordinary values, so nesting needs no stack.
             let (prefix_bytes, has_body) = match Marker::from_u8(*bytes.split_off_first()?) {
                 Marker::Bin8 | Marker::Str8 => (1, true),
                 Marker::Bin16 | Marker::Str16 => (2, true),

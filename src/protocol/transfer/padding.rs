@@ -1,8 +1,8 @@
 //! Measures the rate from a peer by requesting *padding*: frames of filler bytes. Padding respects the link's
 //! flow-control window, so votes still get through. Needs wire level 28.
 //!
-//! The rate is a request's total bytes divided by its total time. Measuring over a shorter interval could show more
-//! than the link's capacity, since frames wait behind a lost packet and then arrive together.
+//! The rate is a request's total bytes divided by its total time. Frames wait behind a lost packet and then arrive
+//! together, so a rate over a shorter interval could exceed the link's capacity.
 
 use std::time::Duration;
 
@@ -104,6 +104,7 @@ impl Padding {
             remaining_bytes - length,
             until,
         ));
+        // `mark` identifies the frame's position in the window, for the peer's acknowledgement.
         let (mark, is_last) = (window.send(now, length, length), self.peer_request.is_none());
         Some(Frame::Padding { request, mark, is_last, bytes: Bytes::from(vec![0; length]) })
     }

@@ -1,11 +1,14 @@
 //! The send queue of one link: the byte ranges of message parts that the peer has requested, in sending order.
 //!
-//! A sender *offers* a message, and the peer requests the message's *parts* (large sections) that it lacks. A request
-//! names a *range* of a part: all that is missing, or one *stripe* if several receivers share the part. A range is sent
-//! in *pieces*, one per frame.
+//! A node does not send the large sections of a message, its *parts*, right away. It *offers* the message, and the peer
+//! requests a byte *range* of each part that it lacks. The queue has one entry per range, and a range is sent in
+//! *pieces*, one per frame. There are three kinds of range:
 //!
-//! A range belongs to one of this node's own parts, or is a stripe of another node's part that this node forwards as it
-//! arrives. That other node is the part's *source*.
+//! - All that the peer lacks of one of this node's own parts.
+//! - One *stripe* of an own part. If A sends the same large part to B and C, it divides the part into two stripes,
+//!   and sends one to each (`stripes`).
+//! - A *forwarded* stripe. B passes its stripe on to C while it is still receiving it from A, the part's *source*.
+//!   Whenever B has sent all that has arrived so far, the range is *suspended* until more arrives.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,7 +16,7 @@ use std::sync::Arc;
 
 use super::cache::{Part, PartName};
 
-/// A part may overtake the oldest range if it is at least this many times shorter than that range's part.
+/// A range may overtake the first in the sending order if its part is at least this many times shorter.
 const OVERTAKING_RATIO: usize = 4;
 
 /// The `Rank::offer_id` of a forwarded stripe, which puts it behind all of this node's own parts.
@@ -24,21 +27,28 @@ pub(super) type Key = (PartName, usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// The ranges that can be sent, sorted by their parts' lengths. `order` has the sending order.
+    /// The ranges that are not suspended. A `PartName` sorts by the part's length, so the first entry belongs to the
+    /// shortest part.
     ready: BTreeMap<Key, QueuedRange>,
-    /// The keys of `ready`, ordered by rank.
+    /// The keys of `ready`, in sending order.
     order: BTreeMap<Rank, Key>,
-    /// The stripes whose next bytes have yet to arrive here.
+    /// The forwarded stripes whose next bytes have yet to arrive here.
     suspended: BTreeMap<Key, QueuedRange>,
-    /// Whether the last piece sent overtook an older range.
+    /// Whether the last piece sent overtook the first range in `order`. The next piece then must not.
     has_overtaken: bool,
 }
 
-/// A range's place in the sending order, lowest first. A link numbers offers and requests with one counter.
+/// A range's position in the sending order, lowest first.
+///
+/// The link numbers its own offers and the peer's requests with one counter, so the IDs of both kinds tell which came
+/// first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank {
-    /// For a stripe of this node's own part, the ID of the offer, so that the stripe goes ahead of later values. For an
-    /// unstriped part it equals `request_id`, and for a forwarded stripe it is `FORWARDED_OFFER_ID`.
+    /// The main sort key, which depends on the kind of range:
+    /// - For a part without stripes it equals `request_id`, so such parts go in the order of their requests.
+    /// - For a stripe of an own part it is the ID of the part's offer. Even a stripe that is requested late then goes
+    ///   ahead of the values that were offered after it.
+    /// - For a forwarded stripe it is `FORWARDED_OFFER_ID`.
     pub(super) offer_id: u64,
     /// The ID that the peer's request got when it arrived.
     pub(super) request_id: u64,
@@ -50,10 +60,12 @@ pub(super) struct QueuedRange {
     /// The offset of the first byte that is not sent yet.
     pub(super) next_offset: usize,
     pub(super) is_stripe: bool,
-    /// Pins the part in the cache. `None` for a forwarded stripe, because its receiver can fall back on the source.
+    /// Keeps the part from being evicted from the cache. `None` for a forwarded stripe: if this node loses that part,
+    /// the peer can still fetch it from the source.
     pub(super) part: Option<Arc<Part>>,
 }
 
+/// Returns the bounds of the keys of all ranges of one part.
 fn keys_of(name: PartName) -> RangeInclusive<Key> {
     (name, 0)..=(name, usize::MAX)
 }
@@ -95,8 +107,8 @@ impl Queue {
         }
     }
 
-    /// Returns the range to send from next. The oldest range alternates with a range of the shortest part, if that part
-    /// is much shorter, so that a small value does not wait for a huge one.
+    /// Returns the range to send the next piece from. That is normally the first in the sending order. But if a much
+    /// shorter part is queued, it gets every second piece, so that a small value does not wait for a huge one.
     pub(super) fn front(&self) -> Option<(Key, &QueuedRange)> {
         let (oldest, shortest) = (self.order.values().next()?, self.ready.keys().next()?);
         let ((oldest_name, _), (shortest_name, _)) = (oldest, shortest);
@@ -132,8 +144,10 @@ impl Queue {
         self.suspended.len() < before
     }
 
-    /// Drops the suspended stripes whose part is not arriving here. Requests since the last tick are kept, because a
-    /// peer may ask for a stripe before the source has told this node of the part.
+    /// Drops the suspended stripes whose part this node is not receiving, because nothing would ever resume them.
+    ///
+    /// A peer may ask for a stripe before the source has told this node of the part. So a stripe is kept if it was
+    /// requested after the last tick, when the link's counter stood at `id_at_last_tick`.
     pub(super) fn sweep(&mut self, id_at_last_tick: u64, is_arriving: impl Fn(PartName) -> bool) {
         self.suspended.retain(|(name, _), queued| {
             queued.rank.request_id > id_at_last_tick || is_arriving(*name)

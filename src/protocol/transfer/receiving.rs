@@ -1,10 +1,14 @@
-//! The receiving side of transfers: *parks* each offered message until all its parts (large sections, named by hash)
-//! have arrived, piece by piece.
+//! The receiving side of large-value transfers.
 //!
-//! Each missing part is fetched from its *source*, one of the peers whose messages refer to it. If the source stalls or
-//! disconnects, the next such peer takes over and sends the rest. *Forwarders* are other receivers that pass on
-//! *stripes* (ranges) of the part. They only reduce the source's load: the source can always send their stripes
-//! instead.
+//! A peer offers a message in which the large sections, its *parts*, may be replaced by their hashes. This node *parks*
+//! the message, fetches the parts that it lacks piece by piece, and delivers the message once it is complete.
+//!
+//! Each missing part is fetched from one peer, its *source*. If peers A and B both offer messages that need a part,
+//! only A is asked. If A stalls or disconnects, B becomes the source and sends the rest.
+//!
+//! A part that goes to several receivers may be divided into ranges, called *stripes*. Each receiver fetches one stripe
+//! from the source, and is that stripe's *forwarder* for the other receivers. Forwarders only reduce the source's load:
+//! the source can always send their stripes instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,18 +28,19 @@ use crate::protocol::model::time::Time;
 /// The longest message: the largest value, with room to spare.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 
-/// The maximum bytes that parked messages hold or have requested. A part that several of them share is not counted
-/// again.
+/// The maximum bytes that parked messages contain inline or have requested. A part that several of them need counts
+/// only for the one that requested it.
 const PARKED_BYTES_MAX: usize = 2 * CLIENT_BYTES_MAX;
 
 /// The maximum number of parked messages, from all peers together.
 const PARKED_MESSAGES_MAX: usize = 4 * OFFERS_MAX;
 
-/// After this many stall timeouts without a piece of a part, the part is requested again even from an active source.
+/// If a source keeps sending other parts, but no piece of one part for this many stall timeouts, that part is requested
+/// again.
 const STALLS_BEFORE_REPEAT: u32 = 3;
 
-/// How long a forwarder may send nothing before its stripe can be reassigned to the source, even if little of the
-/// stripe is missing.
+/// If a forwarder sends nothing for this long, its stripe may be requested from the source instead, even if only a
+/// little of the stripe is missing.
 const FORWARDER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A message whose parts have all arrived.
@@ -56,7 +61,8 @@ pub(super) struct Receiving {
     fetches: BTreeMap<PartName, Fetch>,
     /// When each peer last sent a piece.
     last_piece_at: BTreeMap<NodeId, Time>,
-    /// The total bytes received of each source's parts, directly or through forwarders.
+    /// For each source, the total bytes of its parts that have arrived, directly or through forwarders. Each `Ack`
+    /// reports this to the source.
     arrived_bytes: BTreeMap<NodeId, u64>,
 }
 
@@ -64,18 +70,19 @@ pub(super) struct Receiving {
 #[derive(Debug)]
 struct ParkedMessage {
     from: NodeId,
-    /// The time without a piece after which the sender counts as stalled. Other peers are tried after half this time.
+    /// The time without a piece after which the sender counts as stalled. After half of this time, its parts are
+    /// already requested from other peers that have offered them.
     stall_timeout: Duration,
     /// Whether the sender's link supports stripes.
     supports_stripes: bool,
     /// How long the message's parts stay cached.
     lifetime: Duration,
     since: Time,
-    /// This message's share of `parked_bytes`.
+    /// How much this message has added to `parked_bytes`.
     bytes: usize,
     offer: Offer,
     parts: BTreeMap<PartName, Arc<Part>>,
-    /// Sorted by length, so the last is the largest.
+    /// The parts that have not arrived. Names sort by length, so the last is the largest part.
     missing: BTreeSet<PartName>,
 }
 
@@ -116,12 +123,13 @@ impl ParkedMessage {
         self.missing.remove(&part.name);
     }
 
-    /// Tells the sender that it can close the offer, if it asked for that.
+    /// Tells the sender that it need not keep the offer's parts any longer. Only an offer with an id expects this.
     fn send_done(&self, actions: &mut Actions) {
         self.offer.id.into_iter().for_each(|id| actions.send_control(self.from, &Frame::Done(id)));
     }
 
-    /// Confirms the complete message, and hands it to the caller. A staged entry is only cached.
+    /// Confirms the complete message to its sender, and hands it to the caller. The exception is a log entry that was
+    /// sent ahead of its proposal (`Kind::Stage`): its parts only stay in the cache.
     fn deliver(self, actions: &mut Actions) {
         self.send_done(actions);
         let Self { from, offer: Offer { kind, segments, .. }, parts, .. } = self;
@@ -140,8 +148,8 @@ impl ParkedMessage {
 }
 
 impl Fetch {
-    /// Returns the ID of the source's offer for use in `WantRange`, if the part is striped and the source supports
-    /// stripes.
+    /// Returns the id of the source's offer, which is needed to request single stripes from it (`Frame::WantRange`).
+    /// Returns `None` if the part is not striped, or the source does not support stripes.
     fn striped_offer(&self, parked: &BTreeMap<u64, ParkedMessage>) -> Option<u64> {
         let waiters = self.waiters.iter().filter_map(|key| parked.get(key));
         let mut from_source = waiters.filter(|it| it.from == self.source && it.supports_stripes);
@@ -185,6 +193,7 @@ impl Receiving {
         cache: &mut Cache,
         actions: &mut Actions,
     ) {
+        // An offer or piece has a `mark` if its sender wants an acknowledgement, for flow control.
         if let Some(mark) = offer.mark {
             actions.send_control(from, &Frame::Ack { mark, unwanted: None, arrived: None });
         }
@@ -192,8 +201,8 @@ impl Receiving {
         if length > MESSAGE_BYTES_MAX {
             return;
         }
-        // `missing` starts with all parts. Adding the `present` ones removes them from it. `bytes` counts the inline
-        // bytes.
+        // `present` collects the parts that the offer includes or the cache has. `missing` first lists all parts, and
+        // `add_part` below removes the present ones.
         let (mut present, mut missing, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
         for segment in &mut offer.segments {
             let (name, part) = match segment {
@@ -274,14 +283,14 @@ impl Receiving {
         self.parked.insert(self.last_key, parked);
         self.request_parts(source, &wanted, actions);
         self.request_forwarded_stripes(wanted, actions);
-        // The message needs a part whose source is silent. Its sender has that part too, so switch sources without
-        // waiting for the next tick.
+        // This message needs a part that is already being fetched from a source that has gone silent. The message's
+        // sender has that part too, so run `tick` now, which switches to another source.
         if has_silent_source {
             self.tick(now, actions);
         }
     }
 
-    /// Whether `parked` repeats a message of the log that is already parked.
+    /// Whether `parked` is a consensus message with the same contents as one that is already parked.
     fn is_retransmission(&self, parked: &ParkedMessage) -> bool {
         let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
         let mut others =
@@ -335,8 +344,8 @@ impl Receiving {
         }
     }
 
-    /// Stores and acknowledges a piece, reroutes stripes if the source says so, and delivers the messages that are now
-    /// complete.
+    /// Stores and acknowledges a piece, and delivers the messages that are now complete. With each piece, a source also
+    /// says whether to fetch all stripes from it or to use the forwarders. If that has changed, the requests are moved.
     pub(super) fn on_piece(
         &mut self,
         now: Time,
@@ -367,7 +376,8 @@ impl Receiving {
         let Some(fetch) = fetch.filter(|_| added > 0) else { return };
         fetch.last_activity = now;
         if let Some(offer) = fetch.striped_offer(&self.parked).filter(|_| fetch.source == from) {
-            // Request each rerouted stripe from its new sender, and cancel it at the old one with an empty range.
+            // Request the rest of each affected stripe from its new sender. A `Forward` with an empty range cancels it
+            // at the old one.
             for (forwarder, rest) in fetch.assembly.set_source_only(now, is_source_only) {
                 let cancel = Frame::Forward(name, rest.end..rest.end);
                 let (for_source, for_forwarder) = if is_source_only {
@@ -385,8 +395,9 @@ impl Receiving {
         };
         match Part::received(name, assembled) {
             Some(part) => self.on_part_complete(now, &part, cache, actions),
-            // The part is damaged. If a forwarder may be at fault, fetch all of the part from the source. Otherwise
-            // give up on that source.
+            // The bytes do not match the part's hash. If the part was striped, a forwarder may be at fault, so fetch
+            // all of it again from the source. Otherwise drop the source's messages that need it, and turn to another
+            // peer.
             None if is_striped => self.request_parts(source, &[name], actions),
             None => self.on_gone(now, source, &[name], actions),
         }
@@ -424,6 +435,7 @@ impl Receiving {
         self.tick(now, actions);
     }
 
+    /// Drops the parked messages whose offers `from` has withdrawn.
     pub(super) fn on_withdrawn(&mut self, from: NodeId, offers: &BTreeSet<u64>) {
         self.drop_where(|it| it.from == from && it.offer.id.is_some_and(|id| offers.contains(&id)));
     }
@@ -439,7 +451,8 @@ impl Receiving {
         ))
     }
 
-    /// Drops the parked chunks of a peer's deltas. They are confirmed, so that the peer closes their offers.
+    /// Drops the parked chunks of a peer's deltas. Each is confirmed as if it had arrived, so that the peer stops
+    /// keeping its parts.
     pub(super) fn drop_deltas(
         &mut self,
         now: Time,
@@ -469,7 +482,8 @@ impl Receiving {
         });
     }
 
-    /// Requests parts again if their source has stalled or disconnected, from the next peer that has offered them.
+    /// Drops the messages that have been parked for `WAIT_MAX`, and requests stalled parts and stripes again. If a
+    /// part's source has gone silent or disconnected, the next peer that has offered the part becomes its source.
     pub(super) fn tick(&mut self, now: Time, actions: &mut Actions) {
         self.drop_where(|it| now.since(it.since) >= WAIT_MAX);
         let mut wanted = BTreeMap::<_, Vec<_>>::new();
@@ -515,8 +529,8 @@ impl Receiving {
         }
     }
 
-    /// Returns the shard and kind of each parked message whose largest missing part comes from a peer that is sending
-    /// pieces.
+    /// Returns the shard and kind of each parked message that is making progress: the fetch of its largest missing part
+    /// has recently begun or received bytes, or that part's source has recently sent a piece of any part.
     pub(super) fn active_messages(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
         self.parked.values().filter_map(move |parked| {
             let fetch = self.fetches.get(parked.missing.last()?)?;

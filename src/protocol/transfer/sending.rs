@@ -1,17 +1,24 @@
-//! The sending side of transfers on one link: the open offers, and the parts that the peer has requested.
+//! The sending side of large-value transfers on one link.
 //!
-//! An *offer* is a message that either *carries* each of its large *parts*, or only *names* it for the peer to fetch. A
-//! requested part is sent in *pieces*, as the flow-control window allows. An offer stays *open* until the peer confirms
-//! that it has all parts.
+//! A message is sent as an *offer*. Each large section of the message, a *part*, is either included in the offer
+//! (*carried*), or replaced by its hash (*named*). The peer requests the named parts that it lacks, and this node sends
+//! them in *pieces*, as the flow-control window allows. An offer is *open* until the peer confirms that it has all
+//! parts.
 //!
-//! A large part for several receivers may be *striped*: each receiver fetches one range and forwards it to the others.
-//! A *trial* measures whether that is faster. It begins with a *probe* of the rate without stripes, and receivers that
-//! gain too little *fall back* to whole copies; see `trial`.
+//! A large part for several receivers may be *striped*: each receiver fetches one range, its *stripe*, from this node
+//! and forwards it to the other receivers. That is not always faster, so this node measures it in a *trial* (see
+//! `trial`). The trial begins with a *probe*, during which all receivers fetch everything from this node. Receivers
+//! that then gain too little from stripes *fall back* to fetching whole copies.
 //!
-//! A push whose cells have all been overwritten is withdrawn, and a gossip round delivers its dots. A push that has
-//! started sending is never withdrawn, because otherwise a key that is overwritten faster than the link can carry it
-//! would never arrive. Once a striped push has started for one receiver, it counts as started for all receivers that
-//! keep up. They then all skip the same values, and can forward stripes of the others to each other.
+//! # Withdrawing pushes
+//!
+//! Suppose that a client overwrites a large key faster than the link can carry it, so that pushes of v1, v2 and v3 are
+//! queued. This node *withdraws* a push whose cells have all been overwritten, here v2. A later gossip round delivers
+//! its dots. But if some bytes of v1 have been sent, v1 is finished. Otherwise each value would be abandoned for the
+//! next, and none would ever arrive.
+//!
+//! Receivers can exchange stripes only if they fetch the same values. So once a striped push has started for one
+//! receiver, it is not withdrawn from the others either, except from those that lag (`STARTED_PUSHES_MAX`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -39,18 +46,19 @@ use crate::protocol::model::share::Share;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 
-/// An offer may carry this many bytes of parts even if pieces fill the window, so that small writes overtake large
-/// ones. It carries none once twice the window is in flight.
+/// An offer may carry this many bytes of parts even if pieces fill the window, so that a small write does not wait for
+/// a large one. That ends once twice the window is in flight.
 const CARRIED_BYTES_MIN: usize = 16 << 10;
 
 /// An offer carries at most this many bytes of parts, or `quick_bytes` if that is more.
 const CARRIED_BYTES_MAX: usize = 256 << 10;
 
-/// Once this many bytes wait for a peer, messages that the protocol would retry are dropped.
+/// Once the open offers to a peer have this many bytes of new parts, further messages to it are dropped. The protocol
+/// retries them. Clients' requests and replies have `CLIENT_BYTES_MAX` instead.
 const OFFERED_BYTES_MAX: usize = 128 << 20;
 
-/// The share of the node's memory limit at which such messages are dropped too. The largest offer and the log entries
-/// that are being staged (sent ahead of their proposal) do not count against it.
+/// A second limit like `OFFERED_BYTES_MAX`, as a fraction of the node's memory limit. `is_backlogged` says which offers
+/// count against it.
 const OFFERED_SHARE: Share = Share { divisor: 8, bytes_min: 8 << 20 };
 
 /// The limit for clients' requests and replies, which are not retried. It fits sixteen values of the largest size.
@@ -59,27 +67,31 @@ pub(super) const CLIENT_BYTES_MAX: usize = 1 << 30;
 /// The maximum number of open offers per link.
 pub(super) const OFFERS_MAX: usize = 16_384;
 
-/// How long an offer stays open on an idle link. The peer may be fetching its parts elsewhere.
+/// How long an offer stays open while the peer fetches nothing over this link. It may be fetching the parts from
+/// another node.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A piece of a stripe may arrive twice, from its forwarder and from the source. So its size is limited to its part's
-/// size divided by this, or to `SHORT_PIECE_BYTES`, whichever is larger.
+/// A receiver may get the same piece of a stripe twice, from the stripe's forwarder and from this node. Small pieces
+/// keep that waste low. So such a piece has at most its part's size divided by this, or `SHORT_PIECE_BYTES` if that is
+/// more.
 const PIECE_DIVISOR: usize = 32;
 const SHORT_PIECE_BYTES: usize = 16 << 10;
 
 /// A piece of a whole copy has at most the window's size divided by this, so that several pieces are in flight.
 const PIECES_PER_WINDOW: usize = 4;
 
-/// The window gives up on an acknowledgement after this many stall timeouts.
+/// After this many stall timeouts, the window stops waiting for an acknowledgement.
 const STALLS_BEFORE_MARK_EXPIRY: u32 = 3;
 
 /// The time that striping costs in addition to its round trips.
 const STRIPING_OVERHEAD: Duration = Duration::from_millis(4);
 
-/// A receiver counts as keeping up while it is fetching fewer striped pushes than this.
+/// A receiver lags if this many parts of striped pushes have started for it and are not confirmed yet.
 const STARTED_PUSHES_MAX: usize = 3;
 
-/// Says whether a peer has all parts of an offer. The proposer of a staged entry holds it.
+/// Says whether a peer has all parts of an offer. The open offer has one clone, and the caller gets the other. A voter
+/// keeps its clone when it *stages* a large log entry, which means that it sends the entry to the other voters before
+/// proposing it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Receipt(Arc<AtomicBool>);
 
@@ -93,7 +105,8 @@ pub(super) struct Sending {
     pub(super) estimate: Estimate,
     pub(super) trial_stats: TrialStats,
     pub(super) padding: Padding,
-    /// The IDs of the open offers whose receivers forward stripes to each other.
+    /// The IDs of the open offers that have a new part large enough for stripes, and whose receivers forward stripes to
+    /// each other. These offers take part in the trial.
     striped_offers: BTreeSet<u64>,
     window: Window,
     /// The delay that this node's transfers currently add to a round trip.
@@ -101,6 +114,7 @@ pub(super) struct Sending {
     offers: BTreeMap<u64, OpenOffer>,
     /// The total size of the `new_parts` of all open offers.
     offered_bytes: usize,
+    /// The ranges of parts that the peer has requested.
     queue: Queue,
     /// The parts that can still be withdrawn: only one push refers to them, and none of their bytes have been sent.
     withdrawable: BTreeSet<PartName>,
@@ -148,8 +162,9 @@ impl Receipt {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Whether the other clone of this receipt still exists. For the caller, that means that the offer is still open,
-    /// so that the peer may yet confirm it.
+    /// Whether the other clone of this receipt still exists. If the caller of `offer` asks, that means that the offer
+    /// is still open, so the peer may yet confirm it. If the offer asks, it means that the caller still waits for the
+    /// confirmation.
     pub(crate) fn is_open(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -174,7 +189,8 @@ impl Sending {
         self.supports_stripes() && self.is_direct
     }
 
-    /// Whether the peer reports arrivals and loss, and sends padding.
+    /// Whether the peer helps to measure the link: it reports how many bytes have arrived and how many packets are
+    /// lost, and sends filler bytes (padding) on request.
     pub(super) fn supports_measurement(&self) -> bool {
         self.level >= LEVEL_28
     }
@@ -251,9 +267,11 @@ impl Sending {
         }
         let carried_bytes_max = self.carried_bytes_max();
         let receiver_index = forwarders.iter().position(|it| *it == to && self.supports_stripes());
-        // A log message is striped only to let a lagging voter fetch from other peers. Nobody depends on its stripe.
+        // A consensus message has forwarders only so that a lagging voter can fetch its parts from other peers. That
+        // voter forwards nothing itself.
         let is_striped = receiver_index.is_some() && kind != Kind::Log;
-        // Other receivers depend on this receiver's stripe, so do not include a whole copy of a striped part.
+        // The other receivers wait for this one to fetch and forward its stripe. So a part that is large enough for
+        // stripes is only named, and never carried.
         let carried_bytes_max = if is_striped {
             carried_bytes_max.min(STRIPED_BYTES_MIN - 1)
         } else {
@@ -263,8 +281,9 @@ impl Sending {
             self.build_content(now, to, outline, carried_bytes_max, cache);
         let receipt = Receipt::default();
         let is_in_trial = is_striped && new_parts.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN);
-        // Keep the offer open if a staged entry needs its receipt, if the peer will probably request parts, or if much
-        // of the message is only named and may be missing from the peer's cache.
+        // An open offer keeps its named parts in the cache. That is needed if the peer will probably request some. It
+        // is also a precaution if the named parts are large, because the peer may have dropped them from its own cache.
+        // The offer of a staged entry is always opened, because the caller waits for its receipt.
         let needs_confirmation =
             kind == Kind::Stage || !new_parts.is_empty() || outline.bytes - carried > LARGE_BYTES;
         let id = needs_confirmation.then(|| {
@@ -277,7 +296,7 @@ impl Sending {
             self.last_id
         });
         self.striped_offers.extend(id.filter(|_| is_in_trial));
-        // Request an acknowledgement for every half window of carried bytes.
+        // A mark is a number that the peer must acknowledge. One is added for every half window of carried bytes.
         let mark = self.window.send(now, carried, self.window.bytes() / 2);
         let offer = Offer { id, mark, shard, kind, segments };
         let frame = match receiver_index {
@@ -316,16 +335,19 @@ impl Sending {
             OfferContent::default();
         for (before, part) in &outline.parts {
             let (cached, name) = (cache.insert(now, part, lifetime), part.name);
+            // A part is new if the peer is not known to have it.
             let is_new = cached.add_holder(to);
             segments.extend((!before.is_empty()).then(|| Segment::Inline(before.clone())));
-            // A delta's parts are never carried, because another peer may already be sending them. The same holds for
-            // the parts of a staged entry, except in the offer that stages it.
+            // Do not carry a part that the peer may already be getting from another node. That applies to all parts of
+            // a delta. It also applies to the parts of a staged entry, which its proposer sends to all voters, except
+            // in the proposer's own offer.
             let may_carry = kind == Kind::Stage || !cached.is_staged && kind != Kind::Delta;
             if is_new && may_carry && carried + name.bytes <= carried_bytes_max {
                 carried += name.bytes;
                 segments.push(Segment::Carried(name, part.bytes.clone()));
             } else {
                 new_parts.extend(is_new.then_some(name));
+                // A part that a second message needs can no longer be withdrawn.
                 if is_new && kind == Kind::Push {
                     self.withdrawable.insert(name)
                 } else {
@@ -339,7 +361,8 @@ impl Sending {
         OfferContent { segments, named, new_parts, carried }
     }
 
-    /// Whether the offers that no request waits for total at least `bytes_max`, not counting the largest.
+    /// Whether the open offers have at least `bytes_max` bytes of new parts. The largest offer does not count. Neither
+    /// do those that clients wait for: requests, replies and staged entries.
     fn is_backlogged(&self, bytes_max: usize) -> bool {
         let is_awaited =
             // If the caller still holds the receipt, the offer is an entry that is being staged.
@@ -350,8 +373,8 @@ impl Sending {
     }
 
     /// Returns how many bytes of parts an offer may carry: about the free space in the window, and none if twice the
-    /// window is in flight. The limit exists because this node's own requests for parts from other peers would wait
-    /// behind a long offer.
+    /// window is in flight. Without a limit, a long offer would delay the frames behind it, such as this node's own
+    /// requests for parts.
     fn carried_bytes_max(&self) -> usize {
         let (window, used) = (self.window.bytes(), self.window.in_flight());
         let bytes_max = self.quick_bytes().max(CARRIED_BYTES_MAX);
@@ -362,8 +385,11 @@ impl Sending {
         }
     }
 
-    /// Queues a requested range of a part. Returns false if the part is no longer cached or the range is invalid. A
-    /// stripe is ranked by the ID of its `offer`, so it goes ahead of later values.
+    /// Queues a range of one of this node's parts, which the peer has requested. Returns false if the part is no longer
+    /// cached or the range is invalid.
+    ///
+    /// For a stripe, `offer` is the ID of its offer. The queue sorts the stripe by that ID, so it is sent before the
+    /// parts of later offers.
     pub(super) fn on_want(
         &mut self,
         now: Time,
@@ -377,7 +403,8 @@ impl Sending {
         true
     }
 
-    /// Queues a stripe of another node's part, behind all parts of this node. An empty range cancels it.
+    /// Handles the peer's request that this node forward a stripe of another node's part. The stripe is queued behind
+    /// all of this node's own parts. An empty range cancels the request.
     pub(super) fn on_forward(&mut self, now: Time, name: PartName, range: Range<usize>) {
         if range.is_empty() {
             self.queue.remove((name, range.end));
@@ -394,7 +421,8 @@ impl Sending {
         offer: Option<u64>,
         part: Option<Arc<Part>>,
     ) {
-        // Only stripes need this limit, because the cache bounds whole parts. The peer requests a dropped range again.
+        // Only stripes need this limit, because there can be no more whole parts than the cache has. If a range is
+        // dropped here, the peer requests it again.
         if offer.is_some() && self.queue.len() >= OFFERS_MAX {
             return;
         }
@@ -448,7 +476,8 @@ impl Sending {
             } else {
                 usize::MAX
             };
-            // A receiver that has fallen back to whole copies does not forward its pieces, so it gets the full window.
+            // Stripes have a tighter limit on the bytes in flight than the window. But a receiver that has fallen back
+            // forwards nothing, so it gets the full window.
             let (length, mark) = if is_stripe && !has_fallen_back {
                 let piece_bytes = self.window.stripe_piece_bytes(self.round_trip(), bytes_max)?;
                 // Send a short remainder with this piece, instead of in a tiny piece of its own.
@@ -466,13 +495,15 @@ impl Sending {
             };
             self.withdrawable.remove(&name);
             self.queue.advance(key, offset + length);
+            // This tells the receiver to fetch all stripes from this node, and none from forwarders.
             let is_source_only = has_fallen_back || is_in_trial && is_probing;
             return Some(Piece { name, offset, mark, bytes, is_source_only });
         }
         None
     }
 
-    /// Handles an `Ack`, and returns the number of acknowledged bytes.
+    /// Handles the peer's acknowledgement of `mark`, and returns the number of acknowledged bytes. `unwanted` is a part
+    /// that the peer no longer needs.
     pub(super) fn acknowledge(
         &mut self,
         now: Time,
@@ -515,8 +546,8 @@ impl Sending {
         parts.copied().filter(|it| !self.withdrawable.contains(it))
     }
 
-    /// Protects from withdrawal the striped parts that have started sending to other receivers, unless this receiver
-    /// lags.
+    /// Keeps `started_parts`, which have started sending to some receiver, from being withdrawn on this link. Does
+    /// nothing if this link's receiver lags, so that it can skip those values and catch up.
     pub(super) fn mark_started(&mut self, started_parts: &BTreeSet<PartName>) {
         let keeps_up = || self.started_parts().nth(STARTED_PUSHES_MAX - 1).is_none();
         if self.has_stripes() && keeps_up() {
@@ -524,8 +555,10 @@ impl Sending {
         }
     }
 
-    /// Withdraws the shard's unsent pushes in which no cell satisfies `is_kept`, and returns their offer IDs. The peer
-    /// must already have requested their parts, so that the withdrawal cannot overtake the offer.
+    /// Withdraws the shard's unsent pushes in which no cell's dot satisfies `is_kept`, and returns their offer IDs.
+    ///
+    /// A push is withdrawn only once the peer has requested its parts. That shows that the offer has arrived, so the
+    /// withdrawal cannot overtake it.
     pub(super) fn withdraw(
         &mut self,
         shard: ShardId,
@@ -583,7 +616,8 @@ impl Sending {
         all
     }
 
-    /// Drops the requests, acknowledgements and offers that have timed out.
+    /// Handles timeouts: drops the peer's outdated requests for ranges, stops waiting for overdue acknowledgements, and
+    /// closes old offers.
     pub(super) fn tick(&mut self, now: Time, receiving: &Receiving) {
         let id_at_last_tick = std::mem::replace(&mut self.id_at_last_tick, self.last_id);
         self.queue.sweep(id_at_last_tick, |name| receiving.assembly(name).is_some());

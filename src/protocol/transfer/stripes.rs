@@ -1,15 +1,17 @@
-//! Lets the receivers of a large message part exchange it among themselves, so that the network port of its sender (the
-//! *source*) carries one copy instead of one per receiver.
+//! Lets the receivers of a large message part exchange it among themselves. The uplink of its sender, the *source*,
+//! then carries one copy instead of one per receiver.
 //!
-//! The part is divided into one *stripe* per receiver. A receiver fetches its own stripe from the source. It fetches
-//! each other stripe from that stripe's receiver, its *forwarder*, which passes on every piece as it arrives. No byte
-//! takes more than two hops.
+//! The part is divided into one range per receiver, a *stripe*. Each receiver fetches its own stripe from the source,
+//! and is that stripe's *forwarder*: it passes every piece on to the other receivers as it arrives. For example, if A
+//! sends 3 MB to B, C and D, then B fetches the first MB from A, the second from C and the third from D. No byte takes
+//! more than two hops.
 //!
-//! When a receiver has nothing left to fetch from the source, it reassigns the stripe that lags most to the source, so
-//! no node waits for a slow receiver. If one of n forwarders is slow, busy, unreachable or dead, the other receivers
-//! each fetch its stripe, 1/n of the part, from the source. That costs the source about one more copy in total.
+//! No receiver has to wait for a slow forwarder. When it has nothing left to fetch from the source, it picks the stripe
+//! that lags most, and fetches the rest of that from the source too. So if one of n forwarders is slow, busy,
+//! unreachable or dead, each other receiver fetches that 1/n of the part from the source. That costs the source about
+//! one more copy in total.
 //!
-//! The routes are those of Mutualcast (Li, Chou and Zhang, 2005), with equal shares.
+//! The routes are those of Mutualcast (Li, Chou and Zhang, 2005), with stripes of equal length.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,14 +32,16 @@ pub(crate) const STRIPED_BYTES_MIN: usize = 128 << 10;
 /// The most receivers that exchange a part. The limit is needed because each pair of them has pieces in flight.
 pub(crate) const STRIPES_MAX: usize = 64;
 
-/// A stripe lags if more than its length divided by this is missing when the source has nothing left to send.
+/// A stripe lags if more than 1/`LAG_DIVISOR` of it is still missing when the receiver has nothing left to fetch from
+/// the source.
 const LAG_DIVISOR: usize = 4;
 
-/// While the source probes its rate (see `trial`), receivers fetch only from it. That time is the source's *head
-/// start*. Afterwards the forwarders get twice the head start to catch up, before their stripes count as lagging.
+/// While the source measures the rate of whole copies (see `trial`), receivers fetch all stripes from it, and the
+/// forwarders send nothing. When the measurement ends, the forwarders' stripes would seem to lag at once. So for twice
+/// the time that the measurement took, the source's *head start*, they do not count as lagging.
 ///
-/// This much is subtracted from the head start. A probe that short means that the source is fast, and will send the
-/// rest sooner than forwarders that have only just begun.
+/// This much is first subtracted from the head start. If the measurement was that short, the source is fast, and will
+/// send the rest sooner than forwarders that have only just begun.
 const HEAD_START_IGNORED: Duration = Duration::from_millis(20);
 
 /// Assigns a forwarder to each stripe of a message's large parts.
@@ -46,12 +50,14 @@ pub(super) struct Striping {
     pub(super) forwarders: Vec<NodeId>,
     /// The receiver's index in `forwarders`.
     pub(super) receiver_index: usize,
-    /// Whether the receiver must fetch all stripes from the source, until a piece says otherwise. Since wire level 28.
+    /// Whether the receiver must fetch all stripes from the source, because the source is measuring the rate of whole
+    /// copies. Each piece from the source updates this flag. Since wire level 28.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_source_only: bool,
 }
 
-/// A `Striping` with `None` in place of each forwarder that this node cannot fetch from. The default has no stripes.
+/// A `Striping` as one receiver uses it. `None` in `forwarders` means that it fetches that stripe from the source. The
+/// default value stands for a part that is not striped.
 #[derive(Debug, Default)]
 pub(super) struct StripeRoutes {
     forwarders: Vec<Option<NodeId>>,
@@ -69,7 +75,7 @@ pub(super) struct Assembly {
     stripes: Vec<Stripe>,
     /// When this node began to fetch all stripes from the source, or `None` while it may use forwarders.
     source_only_since: Option<Time>,
-    /// Until this time no forwarder counts as lagging, because the source had a head start.
+    /// Until this time a stripe does not count as lagging, however much of it is missing; see `HEAD_START_IGNORED`.
     grace_until: Time,
 }
 
@@ -86,7 +92,8 @@ pub(super) struct Stripe {
     last_received: Time,
 }
 
-/// Returns the receivers that should exchange a part of size `bytes`, or none if striping would gain nothing.
+/// Returns the receivers that should exchange a part of size `bytes`, or none if striping would gain nothing. It gains
+/// something only if at least two of them would take long to get a whole copy.
 pub(super) fn forwarders(
     now: Time,
     links: &BTreeMap<NodeId, Sending>,
@@ -103,8 +110,9 @@ pub(super) fn forwarders(
     eligible.filter(|_| is_worthwhile).map(|(peer, _)| *peer).collect()
 }
 
-/// Returns the forwarders for a voter that has missed log entries: the voter itself, and the peers that should still
-/// have the entries cached.
+/// Returns the forwarders for `outline`, a message with log entries that the voter `to` has missed. They are the peers
+/// that should still have its large parts cached, and `to` itself, which stands for the stripe that it fetches from
+/// this node.
 pub(super) fn catch_up_forwarders(
     now: Time,
     links: &BTreeMap<NodeId, Sending>,
@@ -124,8 +132,8 @@ pub(super) fn catch_up_forwarders(
 }
 
 impl Striping {
-    /// Returns the routes that this receiver can use. It fetches its own stripe from the source, and also those whose
-    /// forwarders it has no suitable link to.
+    /// Decides from where this receiver fetches each stripe. It fetches its own from the source. It does the same for a
+    /// stripe whose forwarder has no direct link to it, or is too old to forward.
     pub(super) fn routes(self, links: &BTreeMap<NodeId, Sending>) -> StripeRoutes {
         let Self { forwarders, receiver_index, is_source_only } = self;
         let usable = |(index, peer)| {
@@ -192,8 +200,8 @@ impl Assembly {
         added
     }
 
-    /// Reassigns the incomplete stripes to the source if `is_source_only`, and otherwise to their planned forwarders.
-    /// Returns the planned forwarder and the missing range of each reassigned stripe.
+    /// Switches between fetching all stripes from the source (`is_source_only`) and fetching them from their planned
+    /// forwarders. Returns the planned forwarder and the missing range of each stripe that this changes.
     pub(super) fn set_source_only(
         &mut self,
         now: Time,
@@ -225,8 +233,8 @@ impl Assembly {
         self.bytes.get(offset..stripe.missing.start)
     }
 
-    /// Takes the part's bytes if they are complete. The assembly is reset to a single stripe, so that a part that
-    /// proves damaged is fetched again entirely from a source.
+    /// Takes the part's bytes if they are complete, and resets the assembly to one empty stripe. If the caller then
+    /// finds the bytes damaged, it fetches the whole part again without forwarders.
     pub(super) fn finish(&mut self, now: Time) -> Option<Bytes> {
         let is_complete = self.incomplete_stripes().next().is_none();
         is_complete.then(|| {
@@ -236,8 +244,9 @@ impl Assembly {
         })
     }
 
-    /// If nothing is outstanding from the source, reassigns one stripe to it: the one with the most missing bytes among
-    /// those that lag or have been silent for `timeout`. Returns the stripe's former forwarder and its missing range.
+    /// If this node has nothing left to fetch from the source, picks a stripe to fetch from there instead of from its
+    /// forwarder. Of the stripes that lag or have received nothing for `timeout`, it picks the one with the most
+    /// missing bytes. Returns the stripe's former forwarder and its missing range.
     pub(super) fn reassign_lagging_stripe(
         &mut self,
         now: Time,

@@ -1,7 +1,11 @@
 //! Tests large-value transfers between `Transfers` instances on an in-memory network, without shards.
 //!
-//! A sender *offers* a message, and the receiver fetches its large *parts* in *pieces*. With several receivers, each
-//! may fetch one *stripe* of a part and forward it to the others.
+//! A sender *offers* a message in which each large value, a *part*, may be replaced by its name. The receiver fetches
+//! the missing parts in *pieces*. With several receivers, each may fetch one *stripe* of a part and forward it to the
+//! others, instead of getting a whole copy from the sender.
+//!
+//! To offer a message, a test finds its parts with a `MessageSplitter`, and turns the result into an `Outline`. The
+//! offer's `Receipt` is open while the offer runs, and confirmed once the receiver has all parts.
 
 use std::collections::VecDeque;
 
@@ -25,7 +29,7 @@ struct Mesh {
     /// The frames in flight, as (sender, receiver, frame).
     frames: VecDeque<(usize, usize, Bytes)>,
     delivered_bytes: usize,
-    /// Whether the writer measures the rate of whole copies before it uses stripes.
+    /// Whether node 0 first measures how fast whole copies are, as a real sender does, before it uses stripes.
     writer_probes: bool,
     /// The messages that any node has received completely, in that order.
     arrived: Vec<Vec<u8>>,
@@ -49,7 +53,7 @@ impl Mesh {
             self.nodes[other].link_up(NodeId(one as u128), properties(one, other));
         }
         let (writer, receivers) = (&self.nodes[0], Vec::from_iter((1..NODES as u128).map(NodeId)));
-        // Preset a whole-copy rate of 0, so that stripes are always faster and no probe is needed.
+        // Unless it is to be measured, set the rate of whole copies to 0, so that stripes always count as faster.
         for link in writer.0.lock().links.values_mut().filter(|_| !self.writer_probes) {
             link.trial_stats.set_rate(self.now, 0, TICK);
         }
@@ -96,7 +100,8 @@ impl Mesh {
     }
 }
 
-/// Returns a link at this wire level. Level 26 has progress reports and withdrawal, and 28 all that stripes need.
+/// Returns a link at this wire level. From level 26 a peer reports its progress and can withdraw offers. From level 28
+/// it has all that stripes need.
 fn direct_link(level: u8) -> LinkProperties {
     LinkProperties { round_trip: Duration::ZERO, level, is_direct: true }
 }
@@ -144,11 +149,12 @@ fn offers_to_a_silent_peer_follow_the_memory_limit() {
         node.offer(Time::START, NodeId(0), &node.outline(splitter.split_rest().unwrap()))
             .map(|it| it.1)
     };
-    // Neither an entry that is being staged nor the largest value counts against the limit.
+    // The limit ignores a log entry that is sent ahead of its proposal (`Stage`), and the largest other offer.
     let staged = offer(Kind::Stage, 9).unwrap();
     offer(Kind::Push, 9).unwrap();
-    // An eighth of the limit, 8 MiB, may wait for the peer.
+    // Further offers may wait for the peer up to an eighth of the memory limit, 8 MiB.
     assert_eq!((0..10).filter_map(|_| offer(Kind::Log, 1)).count(), 8);
+    // Replies to clients have a separate limit.
     assert!(staged.is_open() && offer(Kind::Reply, 1).is_some());
 }
 
@@ -201,8 +207,9 @@ fn stripes_arrive_intact_although_frames_are_lost_repeated_or_cut_short() {
     }
 }
 
-/// Node 4 runs 0.7.0 (wire level 26), and nodes 1 and 2 are linked through a relay. So the writer sends one whole copy,
-/// three stripes, and again the two stripes that 1 and 2 cannot exchange.
+/// Node 4 runs release 0.7.0 (wire level 26), so it gets a whole copy of 900 kB. Nodes 1 to 3 each get a stripe of 300
+/// kB. Nodes 1 and 2 are linked only through a relay, so they fetch each other's stripe from node 0, which sends 2,400
+/// kB in all.
 #[test]
 fn old_peers_and_relayed_links_carry_no_stripes() {
     let (mut mesh, mut sent) = (Mesh::default(), [0; NODES]);
@@ -242,7 +249,8 @@ fn only_a_directly_linked_voter_fetches_missed_entries_from_the_other_holders() 
     let mut splitter = MessageSplitter::new(SHARD, Kind::Log, &message);
     splitter.split_replies(&message);
     let outline = node.outline(splitter.split_rest().unwrap());
-    // Each offer makes its receiver a holder. Node 1 finds no other holder, and node 2's link is not direct.
+    // The sender counts each peer to which it has offered a part as a holder of that part. Node 1 is the first, so
+    // there is no other holder to fetch from. Node 2's link is not direct. Only node 3 gets stripes.
     let is_striped = [(1, true), (2, false), (3, true)].map(|(peer, is_direct)| {
         node.link_up(NodeId(peer), LinkProperties { is_direct, ..direct_link(28) });
         let (frame, _) = node.offer(at(1), NodeId(peer), &outline).unwrap();
@@ -260,6 +268,7 @@ fn an_entry_is_in_transit_only_while_its_own_parts_are_being_sent() {
         shard.outline(Time::START, &message(0, &[operation.into()]), &[]).unwrap()
     });
     shard.stage(at(1), peer, &own).unwrap();
+    // The peer answers the offer of `own` with a request for its part, and the node begins to send that.
     let want = Transfers::default().receive(at(1), NodeId(0), &shard.take_packets()[0].bytes);
     node.receive(at(1), peer, &want.unwrap().send[0].bytes).unwrap();
     // The peer never acknowledges anything, so at 9 s the link no longer counts as active.
@@ -321,10 +330,12 @@ fn at(seconds: u64) -> Time {
 fn only_awaited_work_and_long_commands_extend_a_deadline() {
     let node = Transfers::default();
     let shard = ShardTransfers::new(&node, SHARD);
+    // A peer reports at 400 s that its transfers for `SHARD` make progress.
     node.receive(at(400), NodeId(1), &Frame::Moving([SHARD].into()).encode()).unwrap();
     assert_eq!(ShardTransfers::new(&node, ShardId(1)).progressed_at(), None);
     let awaited_progress = shard.progressed_at();
-    // Progress at 400 s extends a deadline by 5 s of grace, but never by more than 300 s in all.
+    // The arguments of `is_overdue` are the deadline, the last progress of the awaited work, and the current time.
+    // Progress at 400 s postpones a deadline to 405 s, but never by more than 300 s.
     assert!(
         !shard.is_overdue(at(390), awaited_progress, at(404))
             && shard.is_overdue(at(390), None, at(404))
@@ -333,12 +344,16 @@ fn only_awaited_work_and_long_commands_extend_a_deadline() {
         shard.is_overdue(at(390), awaited_progress, at(405))
             && shard.is_overdue(at(100), awaited_progress, at(400))
     );
+    // A long command on this node postpones every deadline in the same way.
     node.report_busy(at(404));
     assert!(!shard.is_overdue(at(390), None, at(408)) && shard.is_overdue(at(390), None, at(409)));
 }
 
-/// `voter` reports requests 7, 8 and 10 as pending, and later that it is busy, which covers all requests to it. `old`
-/// is at wire level 25, which has no such reports, so any progress of the shard counts for it.
+/// A requester extends the deadline of a forwarded request while the peer says that it still works on it.
+///
+/// The peer `voter` first reports requests 7, 8 and 10 as pending. Later it reports that a long command blocks it,
+/// which counts for all requests to it, but not for those to `other`. The peer `old` is at wire level 25, which has no
+/// such reports, so any progress of the shard's transfers counts for its requests.
 #[test]
 fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
     let [(requester, old), (voter, other)] = [(NodeId(0), NodeId(3)), (NodeId(1), NodeId(2))];
@@ -369,7 +384,8 @@ fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
     assert_eq!([voter, other].map(|it| requester_shard.pending_at(it, 9)), [Some(at(12)), None]);
 }
 
-/// Of four pushes, 0 starts at once, 1 is overwritten, 2 is overwritten but also offered as a reply, and 3 is current.
+/// Node 1 pushes four writes, of which all but write 3 are then overwritten. Write 0 arrives anyway, because its
+/// transfer starts at once. Write 1 is withdrawn. Write 2 arrives twice, because its value is also offered in a reply.
 #[test]
 fn an_overwritten_push_is_withdrawn_unless_it_has_started_or_its_part_is_offered_again() {
     let mut mesh = Mesh::default();
@@ -386,6 +402,7 @@ fn an_overwritten_push_is_withdrawn_unless_it_has_started_or_its_part_is_offered
     mesh.offer(1, &messages[2]);
     let mut shard = ShardTransfers::new(&mesh.nodes[1], SHARD);
     mesh.run(|from, frame| {
+        // The closure says which writes are still current.
         shard.withdraw_pushes(|dot| dot.seq == 3);
         let withdrawn = if from == 1 { shard.take_packets() } else { Vec::new() };
         withdrawn.into_iter().map(|it| it.bytes).chain([frame]).collect()
@@ -399,6 +416,7 @@ fn a_lost_request_is_repeated_while_its_source_sends_other_parts() {
     let mut mesh = Mesh::default();
     mesh.offer(1, &message(0, &[value(1, 200_000)]));
     let node = &mesh.nodes[0];
+    // The receiver answers the offer with a request, which is never delivered. It then gets pieces of another part.
     let lost = node.receive(mesh.now, NodeId(1), &mesh.frames[0].2).unwrap().send;
     let other = Frame::Piece(Piece {
         is_source_only: false,

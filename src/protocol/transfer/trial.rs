@@ -1,16 +1,22 @@
-//! Runs the *trial* in which a sender measures whether striping is faster than sending each receiver a whole copy. With
-//! striping, each receiver fetches one range of a large value and forwards it to the others; see `stripes`.
+//! Decides whether striping a large value is faster than sending each receiver a whole copy. With striping, each
+//! receiver fetches one range of the value from the sender, and forwards it to the other receivers (see `stripes`).
+//! That helps if the sender's uplink is the bottleneck, but not if all nodes use one shared medium. Round trips do not
+//! show which is the case, so the sender measures it in a *trial*:
 //!
-//! 1. During a *probe*, the receivers fetch everything from the sender until their total rate stops growing. The probe
-//!    measures that rate in short *intervals*. The mean per receiver becomes each link's rate for whole copies, because
-//!    their individual shares of the sender's network port are random over so short a time.
-//! 2. Then the receivers exchange stripes, and their acknowledgements report how much has arrived from all nodes.
-//! 3. If the receivers that are still fetching are not clearly faster than with whole copies, they *fall back*: they
-//!    fetch the rest from the sender, and get whole copies until that decision expires.
+//! 1. The *probe* measures the rate of whole copies. All receivers fetch everything from the sender, which measures
+//!    their total rate in short intervals until it stops growing. Each receiver is then assigned the mean rate, because
+//!    over so short a time it is random how the uplink is divided between them.
+//! 2. The receivers then exchange stripes. In its acknowledgements, each reports how many bytes have reached it from
+//!    all nodes. The sender adds those up in a *sample*.
+//! 3. The sender compares the samples with what whole copies would have delivered in the same time. If stripes are not
+//!    clearly faster, the receivers that are still fetching *fall back*: they fetch the rest from the sender, and get
+//!    whole copies until that decision expires.
 //!
-//! Receivers are evaluated together, since on a shared medium one gains what the others lose. Fast receivers finish
-//! first, so the slow ones are then evaluated on their own. A probe or a failed trial can take up the entire transfer
-//! of a short value, so a result stays valid for several values, even if they are minutes apart.
+//! Step 3 uses the total over all receivers that are still fetching, because on a shared medium one receiver gains what
+//! the others lose. Fast receivers finish first, and from then on the total is over the slow ones alone.
+//!
+//! A probe or a failed trial can last for the entire transfer of a short value, so a sender that writes rarely would
+//! pay for one with every value. The results therefore stay valid for several values, even if those are minutes apart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,8 +26,9 @@ use crate::protocol::model::estimate::RATE_LIFETIME;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
-/// The duration of a probe's interval. An interval ends sooner after `INTERVAL_BYTES_MAX`, but always takes at least
-/// two round trips and `INTERVAL_BYTES_MIN`. The first interval is ignored, because it only measures a burst.
+/// The duration of one interval of a probe. An interval ends sooner if `INTERVAL_BYTES_MAX` have been fetched in it.
+/// But it always lasts for two round trips, and until `INTERVAL_BYTES_MIN` have been fetched. The first interval is
+/// ignored, because it measures only an initial burst.
 const INTERVAL_TIME: Duration = Duration::from_millis(20);
 const INTERVAL_BYTES_MIN: u64 = 32 << 10;
 const INTERVAL_BYTES_MAX: u64 = 256 << 10;
@@ -29,7 +36,8 @@ const INTERVAL_BYTES_MAX: u64 = 256 << 10;
 /// The rate is steady if the ratio of an interval's rate to the previous interval's is in this range.
 const STEADY_GROWTH: std::ops::Range<f32> = 0.5..1.25;
 
-/// At or above this total rate, in bytes per second, a probe takes longer than sending a value in stripes.
+/// If the sender's links together reach this rate, in bytes per second, a probe would take longer than sending a value
+/// in stripes. The first probe is then skipped.
 const FAST_RATE: usize = 20_000_000;
 
 /// Stripes must be this much faster than whole copies.
@@ -39,12 +47,13 @@ const GAIN_MIN: f32 = 1.15;
 /// from their forwarders.
 const SETTLING_ROUND_TRIPS: u32 = 4;
 
-/// A decision needs a sample in which whole copies would have delivered this many bytes per receiver. A sample above
-/// `SAMPLE_BYTES_MAX` is halved, so that older data counts less.
+/// The samples suffice for a decision only once whole copies would have delivered `SAMPLE_BYTES_MIN` per receiver. A
+/// sample that grows beyond `SAMPLE_BYTES_MAX` is halved, so that older measurements count less.
 const SAMPLE_BYTES_MIN: f32 = 100e3;
 const SAMPLE_BYTES_MAX: f32 = 1e6;
 
-/// A decision also needs this much striping time per receiver, since the windows of new forwarders have yet to grow.
+/// The samples must also span this much time per receiver. Striping starts slowly, because the flow-control windows
+/// between the receivers have yet to grow.
 const SAMPLE_TIME_MIN: Duration = Duration::from_millis(15);
 
 /// A probed rate and a fallback decision stay valid for [`RATE_LIFETIME`], and for at least this many values.
@@ -55,19 +64,24 @@ const LIFETIME_VALUES: u8 = 8;
 pub(super) struct StripeTrial {
     /// The start times of the running probe's last intervals, or `None` if no probe is running.
     probe: Option<Vec<Time>>,
-    /// When the receivers should have switched to stripes after the last probe.
+    /// The time by which the receivers should have switched to stripes after the last probe.
     settled_at: Time,
-    /// Until when another node's transfer shares the network, so that the probed rates are not valid.
+    /// Until when another node's transfer is taken to be using the network too. The probed rates do not apply
+    /// meanwhile.
     shared_until: Time,
 }
 
 /// The trial's measurements and result for one receiver.
 #[derive(Debug, Default)]
 pub(super) struct TrialStats {
-    /// The bytes of this node's parts that have reached the receiver, directly or through forwarders, as last reported.
+    /// How many bytes of this node's large values have reached the receiver, directly or through forwarders, as last
+    /// reported.
     arrived: u64,
-    /// How many of those bytes came directly from this node. A probe cannot use `arrived`, whose first report for a
-    /// value includes the forwarded end of the previous value.
+    /// How many of those bytes came directly from this node.
+    ///
+    /// A probe uses this and not `arrived`. A receiver reports only when it acknowledges a piece from this node. So the
+    /// last forwarded bytes of one value are reported with the first piece of the next, and would inflate the probed
+    /// rate.
     fetched: u64,
     /// The value of `fetched` at the start of each of the probe's last two intervals.
     fetched_at_interval_start: [u64; 2],
@@ -101,14 +115,15 @@ impl FetchPeriod {
 struct StripeSample {
     /// All bytes that arrived, from this node or from forwarders.
     striped: f32,
-    /// The portion of `striped` that came directly from this node.
+    /// The portion of `arrived_bytes` that came directly from this node.
     direct: f32,
-    /// The bytes that the probed rates would have delivered in the same time.
+    /// The bytes that whole copies would have delivered in the same time, at the probed rates.
     probed: f32,
     time: Duration,
 }
 
-/// How long a result stays valid: until the time has passed and no values remain. The default has expired.
+/// How long a result stays valid. It expires only when both `until` has passed and `values_left` is zero. The default
+/// has expired.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lifetime {
     until: Time,
@@ -141,13 +156,13 @@ impl StripeSample {
         Self { striped: striped / 2.0, direct: direct / 2.0, probed: probed / 2.0, time: time / 2 }
     }
 
-    /// Estimates the bytes that whole copies would have delivered. A short probe may underestimate the rate, so the
-    /// bytes that this node sent directly are a lower bound.
+    /// Estimates the bytes that whole copies would have delivered. A short probe may underestimate the rate. But whole
+    /// copies would have delivered at least as much as this node did send directly, so that is a lower bound.
     fn whole_copy_bytes(self) -> f32 {
         self.probed.max(self.direct)
     }
 
-    /// Whether the sample, as the sum over this many receivers, covers enough time for a decision.
+    /// Whether the sample, which is the sum over this many receivers, spans enough time for a decision.
     fn is_long_enough(self, receivers: u32) -> bool {
         self.time >= receivers * SAMPLE_TIME_MIN
     }
@@ -172,7 +187,8 @@ impl TrialStats {
         (self.fallback, self.sample) = Default::default();
     }
 
-    /// Counts a fetched value that was large enough for striping against the lifetimes of the results.
+    /// Records that the receiver has fetched a value that is large enough for striping. That uses up one value of each
+    /// result's lifetime.
     pub(super) fn count_value(&mut self) {
         for lifetime in [&mut self.rate_lifetime, &mut self.fallback] {
             lifetime.values = lifetime.values.saturating_sub(1);
@@ -188,7 +204,8 @@ impl TrialStats {
 }
 
 impl StripeTrial {
-    /// Records a piece of another node's part. Its transfer slows the stripes, but would slow whole copies too.
+    /// Records that a piece of another node's value has arrived here. That transfer slows our stripes. But it would
+    /// slow whole copies too, so it must not count against striping.
     pub(super) fn record_other_traffic(&mut self, now: Time) {
         self.shared_until = now + INTERVAL_TIME;
     }
@@ -197,16 +214,17 @@ impl StripeTrial {
         self.probe.is_some()
     }
 
-    /// Starts a probe if a forwarder's rate is unknown or has expired. If all their links have recently been fast, the
-    /// recent rates replace the first probe for one lifetime, so that a writer of only a few values never pays for
-    /// probing.
+    /// Starts a probe if the rate of one of `forwarders`, the receivers of a striped value, is unknown or has expired.
+    ///
+    /// If all their links have recently been fast, a link that has never had a rate takes its recent rate instead. The
+    /// first probe then comes only when that expires, so a node that writes just a few values never pays for one.
     pub(super) fn probe_if_needed(
         &mut self,
         now: Time,
         links: &mut BTreeMap<NodeId, Sending>,
         forwarders: &[NodeId],
     ) {
-        // A probe cannot continue once no striped offer is open.
+        // Abandon a probe whose values have all been delivered, because it has nothing left to measure.
         let is_idle = !links.values().any(Sending::has_stripes);
         self.probe.take_if(|_| is_idle);
         let mut forwarder_links = Vec::from_iter(
@@ -222,8 +240,9 @@ impl StripeTrial {
         }
     }
 
-    /// Handles an acknowledgement of `direct` bytes, in which a receiver reports that `arrived` bytes have reached it
-    /// in total. Advances the probe, or else updates and evaluates the sample.
+    /// Handles a receiver's acknowledgement of `acknowledged_bytes`, in which it also reports its new total of
+    /// `arrived` bytes. During a probe, this advances the probe. Otherwise it extends the receiver's sample, and checks
+    /// whether the receivers should fall back.
     pub(super) fn on_arrival_report(
         &mut self,
         now: Time,
@@ -235,7 +254,8 @@ impl StripeTrial {
         let Some(link) = links.get_mut(&from) else { return };
         let (is_in_trial, trial_stats) = (is_participant(link, now), &mut link.trial_stats);
         let new_bytes = arrived.saturating_sub(trial_stats.arrived);
-        // The acknowledged bytes may belong to another node's part, which this node only forwards.
+        // The acknowledged bytes may belong to another node's value, which this node only forwards. They are then not
+        // among `new_bytes`, and do not count.
         let direct = new_bytes.min(direct as u64);
         trial_stats.arrived += new_bytes;
         trial_stats.fetched += direct;
@@ -249,7 +269,8 @@ impl StripeTrial {
         if self.is_probing() {
             return self.advance_probe(now, links);
         }
-        // Skip the first two round trips, because forwarded pieces take one more hop.
+        // Leave the first two round trips of striping out of the sample, because forwarded pieces take one more hop and
+        // have not arrived yet.
         if let Some(rate) = trial_stats.rate.filter(|_| trial_stats.rate_lifetime.is_valid(now))
             && now.since(began.max(self.settled_at)) > 2 * link.estimate.latest_round_trip()
         {
@@ -258,7 +279,8 @@ impl StripeTrial {
             {
                 trial_stats.sample = trial_stats.sample.halved();
             }
-            // While another transfer shares the network, compare only with the bytes that this node sent directly.
+            // While another node's transfer uses the network, whole copies would not reach the probed rate either.
+            // Predict nothing then, so that `whole_copy_bytes` falls back on the bytes that this node sent directly.
             let rate = if now < self.shared_until { 0.0 } else { rate };
             trial_stats.sample = trial_stats.sample.add(StripeSample {
                 striped: new_bytes as f32,
@@ -270,8 +292,10 @@ impl StripeTrial {
         fall_back_if_too_slow(now, links);
     }
 
-    /// Records that a receiver has everything that it was offered. During a probe, this sets its rate and discards the
-    /// intervals so far, because the other receivers now get its share of the sender's port.
+    /// Records that a receiver has everything that it was offered.
+    ///
+    /// If a probe is running, the receiver's rate becomes the average over its whole fetch. The probe starts its
+    /// intervals anew, because the other receivers now get the bandwidth that this one used.
     pub(super) fn on_receiver_done(&mut self, now: Time, trial_stats: &mut TrialStats) {
         let Some(FetchPeriod { began, fetched_before, last_report }) = trial_stats.fetching.take()
         else {
@@ -330,6 +354,7 @@ impl StripeTrial {
                     trial_stats.fetching = Some(FetchPeriod::new(now, trial_stats.fetched));
                 }
             }
+            // The probe has just begun, or the rate is still changing: begin another interval.
             _ => {
                 interval_starts.drain(..interval_starts.len().saturating_sub(2));
                 interval_starts.push(now);
@@ -347,10 +372,11 @@ fn fall_back_if_too_slow(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
     if !gains_too_little(participants(links, now).map(|it| it.trial_stats.sample)) {
         return;
     }
-    // A newly linked receiver may be catching up and so forward late, which says nothing about the network. Then only
-    // the samples are discarded.
+    // A newly linked receiver may be busy catching up and so forward late, which says nothing about the network. In
+    // that case discard the samples, but do not fall back.
     let has_new_link = participants(links, now).any(|it| it.estimate.is_new(now));
-    // The network may have become slower since an old probe, so probe again instead of falling back.
+    // If a probed rate is older than `RATE_LIFETIME`, the network may have become slower since, also for whole copies.
+    // In that case probe again instead of falling back.
     let is_stale = participants(links, now).any(|it| it.trial_stats.rate_lifetime.until <= now);
     for Sending { trial_stats, .. } in participants(links, now) {
         trial_stats.discard_results();

@@ -1,6 +1,10 @@
-//! One shard's interface to its node's large-value transfers. The shard uses it to *stage* log entries (send them to
-//! the voters before they are proposed), to read link estimates, and to extend the deadlines of requests that wait for
-//! a transfer.
+//! One shard's interface to its node's large-value transfers. The shard uses it for three things:
+//!
+//! - To *stage* a large log entry, which is to send it to the voters before it is proposed.
+//! - To read the estimates of a link's round trip and rate.
+//! - To extend deadlines. A large value can take longer to send than a request's usual timeout. So the caller asks one
+//!   of the `*_at` methods when the work that its request waits for last made progress, and passes that to
+//!   `is_overdue`.
 //!
 //! If no `Transfers` is attached, as in a program that drives a `Shard` itself, the interface sends nothing and reports
 //! no activity.
@@ -22,16 +26,17 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Lane;
 
-/// The interval of [`ShardTransfers::report_pending`].
+/// How often to call [`ShardTransfers::report_pending`].
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a large request may go without transfer progress before it is also sent to another node. A peer reports
-/// progress within 1 s.
+/// If the shard's transfers make no progress for this long, a large request may be sent to another node as well. A peer
+/// whose transfers do make progress reports that at least once a second.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A shard's handle on its node's `Transfers`.
 #[derive(Debug, Default)]
 pub(crate) struct ShardTransfers {
+    /// The node's transfers and this shard's id, or `None` if no `Transfers` is attached.
     node: Option<(Transfers, ShardId)>,
     /// Frames for the shard's caller to send.
     outbox: Vec<Packet>,
@@ -46,15 +51,18 @@ impl ShardTransfers {
         self.node.is_some()
     }
 
-    /// Whether a request's deadline, with any extension, has passed. `last_progress` is when the work that the request
-    /// waits for was last seen, as returned by one of the `*_at` methods below. The request may run until `GRACE` after
-    /// that, but at most `WAIT_MAX` beyond `deadline`. A long command on this node extends every deadline.
+    /// Whether a request has timed out. `last_progress` is when the work that the request waits for last made progress,
+    /// as returned by one of the `*_at` methods below.
+    ///
+    /// The request gets until `deadline`, or until `GRACE` after `last_progress` if that is later. A long command that
+    /// blocks this node counts as progress for every request. No request gets more than `WAIT_MAX` beyond `deadline`.
     pub(crate) fn is_overdue(
         &self,
         deadline: Time,
         last_progress: Option<Time>,
         now: Time,
     ) -> bool {
+        // In `busy`, the key `None` stands for this node.
         let own_busy_at = || self.with_state(|state, _| state.activity.busy.get(&None).copied());
         deadline <= now
             && (deadline + WAIT_MAX <= now
@@ -78,8 +86,9 @@ impl ShardTransfers {
         self.with_state(|state, _| state.activity.busy.get(&Some(peer)).copied())
     }
 
-    /// Returns when a request to `peer` was last known to be in transit, waiting there, or being answered. A peer below
-    /// wire level 26 does not report this, so progress of any of the shard's transfers counts instead.
+    /// Returns when this node's request `id` to `peer` was last known to be under way: it was in transit, it waited at
+    /// the peer, its reply was in transit, or a long command blocked the peer. A peer below wire level 26 does not
+    /// report this, so progress of any of the shard's transfers counts instead.
     pub(crate) fn pending_at(&self, peer: NodeId, id: u64) -> Option<Time> {
         let (supports_reports, reported) = self.with_state(|state, _| {
             (
@@ -90,7 +99,9 @@ impl ShardTransfers {
         if supports_reports { reported.max(self.busy_at(peer)) } else { self.progressed_at() }
     }
 
-    /// Reports to peers which of their requests are waiting here, if those may take longer than usual.
+    /// Tells peers which of their `requests` are still waiting at this node, so that they extend those deadlines. Each
+    /// request is given by its sender and id. Sends nothing unless a transfer or a long command has recently been
+    /// running.
     pub(crate) fn report_pending(
         &mut self,
         now: Time,
@@ -111,11 +122,15 @@ impl ShardTransfers {
         }
     }
 
-    /// Withdraws the unsent pushes in which no cell satisfies `is_kept`. Returns whether other unsent pushes remain.
+    /// Withdraws the pushes of large values that are still queued, but whose cells have all been overwritten since.
+    /// `is_still_stored` says whether the cell with a dot is still in the store. Returns whether other unsent pushes
+    /// remain, so that the caller should check again later.
     pub(crate) fn withdraw_pushes(&mut self, is_kept: impl Fn(Dot) -> bool) -> bool {
         let Some((transfers, shard)) = &self.node else { return false };
         let mut has_withdrawable = false;
         let links = &mut transfers.0.lock().links;
+        // Receivers forward the stripes of a part to each other. So once a striped part has begun to go out to one
+        // receiver, `mark_started` keeps it from being withdrawn from the others, unless they lag.
         let started_parts = BTreeSet::from_iter(links.values().flat_map(|it| it.started_parts()));
         for (peer, link) in links.iter_mut().filter(|(_, link)| link.supports_reports()) {
             link.mark_started(&started_parts);
@@ -128,7 +143,8 @@ impl ShardTransfers {
         has_withdrawable
     }
 
-    /// Whether a large request that was sent at `sent` is probably still in transit.
+    /// Whether a large request that was sent at `sent` is probably still in transit: it was sent, or one of the shard's
+    /// transfers made progress, within the last `PROGRESS_TIMEOUT`.
     pub(crate) fn is_likely_in_transit(&self, sent: Time, now: Time) -> bool {
         now < sent.max(self.progressed_at().unwrap_or(sent)) + PROGRESS_TIMEOUT
     }
@@ -155,7 +171,7 @@ impl ShardTransfers {
         self.with_state(|state, _| state.links.get(&peer).is_some_and(|it| it.is_active(now)))
     }
 
-    /// Whether transfers to `peer` are making progress, and it has yet to receive some part of `outline`.
+    /// Whether transfers to `peer` are making progress, and it has yet to receive some part of the message `outline`.
     pub(crate) fn is_sending_parts(&self, outline: &Outline, peer: NodeId, now: Time) -> bool {
         self.with_state(|state, _| {
             state
@@ -165,7 +181,8 @@ impl ShardTransfers {
         })
     }
 
-    /// Returns the queueing delay that the node's transfers, for any shard, may currently add to a round trip.
+    /// Returns how much longer a round trip may currently take, because small messages queue behind the transfers of
+    /// any of the node's shards.
     pub(crate) fn queue_delay(&self, now: Time) -> Duration {
         self.with_state(|state, _| state.queue_delay.current(now))
     }
@@ -177,12 +194,14 @@ impl ShardTransfers {
         })
     }
 
-    /// Returns the `receivers` that should exchange a value of size `bytes` among themselves, if any.
+    /// Returns those of the `receivers` that should each fetch only one stripe (range) of a value of size `bytes`, and
+    /// forward it to the others. The list is empty if each receiver should get the whole value from this node.
     pub(crate) fn forwarders(&self, now: Time, receivers: &[NodeId], bytes: usize) -> Vec<NodeId> {
         self.with_state(|state, _| stripes::forwarders(now, &state.links, receivers, bytes))
     }
 
-    /// Splits a log entry into parts for [`Self::stage`]. Returns `None` if it is too small to have any.
+    /// Prepares a log entry for [`Self::stage`]: splits it into parts, and decides which of the `voters` forward
+    /// stripes of them to each other. Returns `None` if the entry is too small to have any parts.
     pub(crate) fn outline(&self, now: Time, entry: &Bytes, voters: &[NodeId]) -> Option<Outline> {
         let (transfers, shard) = self.node.as_ref()?;
         let mut splitter = MessageSplitter::new(*shard, Kind::Stage, entry);
@@ -203,7 +222,8 @@ impl ShardTransfers {
         self.node.as_ref()?.0.round_trip(peer)
     }
 
-    /// Schedules pings to `peer` if its round-trip estimate may be too low or, with `too_high`, too high.
+    /// Schedules pings to `peer` if its round-trip estimate may be too low. With `check_if_too_high`, it also does so
+    /// if the estimate is only an upper bound.
     pub(crate) fn refine_round_trip(&self, peer: NodeId, too_high: bool) {
         if let Some((transfers, _)) = &self.node
             && let Some(link) = transfers.0.lock().links.get_mut(&peer)
@@ -227,8 +247,9 @@ impl ShardTransfers {
         self.with_state(|state, _| state.links.get(&peer).map_or(0.0, |it| it.estimate.incoming()))
     }
 
-    /// Returns the measured rate from `peer`, in bytes per second. If it is unknown, starts a measurement with padding
-    /// (filler bytes), unless the node is already measuring a link.
+    /// Returns the measured rate of the link from `peer`, in bytes per second. If there is no recent measurement, it
+    /// returns `None` and starts one, by asking the peer to send padding (filler bytes) within `budget`. The node
+    /// measures only one link at a time.
     pub(crate) fn measure(
         &mut self,
         now: Time,
@@ -256,6 +277,7 @@ impl ShardTransfers {
         self.outbox.extend(actions.send);
     }
 
+    /// Takes the frames that the methods above have queued. The shard's caller must send them.
     pub(crate) fn take_packets(&mut self) -> Vec<Packet> {
         std::mem::take(&mut self.outbox)
     }

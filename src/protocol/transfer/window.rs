@@ -1,15 +1,17 @@
 //! Flow control for transfers: bounds the bytes in flight to one peer, so that votes wait only in a short network
 //! queue.
 //!
-//! QUIC's congestion control fills every queue on the path, and its stream priorities have no effect beyond the socket.
-//! This window is based on delay instead: its size is what the link delivers in one and a half round trips plus
-//! [`QUEUE_TIME`], plus a fixed share.
+//! QUIC's congestion control fills every queue on the path. Its stream priorities only order the data that has not left
+//! the socket, so a vote would still wait behind a large value in those queues. The `Window` therefore limits the bytes
+//! in flight by the delay that they cause. Its size is what the link delivers in one and a half round trips plus
+//! `QUEUE_TIME`, plus `EXTRA_BYTES_PER_LINK`.
 //!
-//! Large values travel in *pieces*. The sender attaches a *mark*, a number that the peer acknowledges, to some frames.
-//! Each mark covers a known number of sent bytes, and the time until its acknowledgement shows how long the queue is.
+//! A large value is sent in pieces. To measure the delay, the sender attaches a *mark* to some frames: a number that
+//! the peer acknowledges. The acknowledgement confirms the bytes that were sent since the previous mark, and the time
+//! that it takes shows how long the queue is.
 //!
-//! *Stripes*, the ranges of a value that its receivers forward to each other, use all of a node's links at once. They
-//! have a stricter limit: two short pieces in flight, plus the bytes that only cover the round trip.
+//! A *stripe* is a range of a value that one receiver forwards to the others. Stripes use all of a node's links at
+//! once, so their limit is stricter: two short pieces per link, plus the link's bandwidth-delay product.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,8 +29,8 @@ const IDLE_GAP: Duration = QUEUE_TIME.saturating_mul(5);
 /// An observed queueing delay is assumed to last for this many times its own length.
 const DELAY_LIFETIME_FACTOR: u32 = 5;
 
-/// The bytes that each link may add to the target queue. Equal shares make the rates of links behind one bottleneck
-/// converge.
+/// A constant that is added to each link's window. If several links pass through one bottleneck, each then keeps the
+/// same number of extra bytes in its queue, which makes their rates converge.
 const SHARE_BYTES: usize = 16 << 10;
 
 /// The window's minimum and initial sizes.
@@ -38,26 +40,29 @@ pub(super) const INITIAL_WINDOW_BYTES: usize = 64 << 10;
 /// The window's maximum size: twice QUIC's stream window.
 const BYTES_MAX: usize = 2 << 20;
 
-/// A piece of a stripe has this many bytes, plus what its link delivers in `PIECE_TIME`. Pieces are short because all
-/// links of a node carry stripes at once, and a forwarder can only pass on whole pieces. The fixed share evens out the
-/// links' rates.
+/// A piece of a stripe has `PIECE_FIXED_BYTES`, plus what its link delivers in `PIECE_TIME`. Pieces are short because
+/// all links of a node carry stripes at once, and because a receiver can forward a piece only when all of it has
+/// arrived. The fixed part is the same for slow and fast links, which evens out their rates.
 const PIECE_SHARE_BYTES: usize = 3 << 10;
 const PIECE_TIME: Duration = Duration::from_millis(6);
 
-/// The seconds per byte assumed for a new link, which corresponds to a tenth of a 20 Mbit/s port.
+/// The inverse of the rate that is assumed for a new link: 2 Mbit/s, as for one of ten links on a 20 Mbit/s uplink.
 const INITIAL_SECONDS_PER_BYTE: f32 = 4e-6;
 
-/// The rate assumed for the bandwidth-delay product of a link's first stripes, in bytes per second.
+/// The rate, in bytes per second, from which a link's bandwidth-delay product is computed before it has been measured.
 const INITIAL_RATE: f32 = 1e6;
 
-/// Below this round trip, two pieces in flight keep the link busy. More would only queue ahead of other links' pieces.
+/// Below this round trip, the bandwidth-delay product counts as zero. Two pieces in flight then keep the link busy, and
+/// more would only delay the pieces of other links.
 const NEAR_ROUND_TRIP: Duration = Duration::from_millis(1);
 
 /// The longest queueing delay that timers allow for. A longer delay more likely means that the peer was suspended.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// The queueing delay that a node's transfers have recently seen. Many links on one slow shared medium exceed
-/// [`QUEUE_TIME`] even with the smallest windows, and timers that ignored this would flood the medium with retries.
+/// The queueing delay that a node's transfers have recently seen, which the protocol adds to its timers.
+///
+/// The windows cannot always keep that delay at `QUEUE_TIME`: many links on one slow shared medium exceed it even with
+/// the smallest windows. Timers that ignored this would flood the medium with retries.
 #[derive(Debug, Default)]
 pub(super) struct QueueDelay {
     delay: Duration,
@@ -65,14 +70,17 @@ pub(super) struct QueueDelay {
     until: Time,
     /// When this node last sent or received a piece.
     last_piece: Option<Time>,
-    /// The shortest acknowledgement time on any link since the node was last idle. The first piece after an idle time
-    /// meets no queue. So if even this time is long, the round trips themselves have risen, which the estimates show
-    /// only later.
+    /// The shortest time to an acknowledgement, on any link, in the current burst of pieces.
+    ///
+    /// The first piece of a burst meets no queue, so this time is about one bare round trip. If the network's round
+    /// trips have grown, it shows that sooner than the links' estimates do. `update_bandwidth_delay` uses it so as not
+    /// to mistake a longer round trip for a queue.
     shortest_ack_time: Option<Duration>,
 }
 
 impl QueueDelay {
-    /// Records a queueing delay, unless a longer one still applies. Even a short one counts as twice the target.
+    /// Records a queueing delay, unless a longer one still applies. The delay is first clamped, so that timers allow
+    /// for at least twice `QUEUE_TIME` and at most `DELAY_MAX`.
     pub(super) fn observe(&mut self, now: Time, delay: Duration) {
         let delay = delay.clamp(2 * QUEUE_TIME, DELAY_MAX);
         if delay >= self.current(now) {
@@ -80,7 +88,8 @@ impl QueueDelay {
         }
     }
 
-    /// Records that a piece was sent, which may fill a queue.
+    /// Records that a piece was sent or received. Any piece may fill a queue, so it counts as an observed delay. After
+    /// an idle time it also begins a new burst.
     pub(super) fn record_piece(&mut self, now: Time) {
         self.observe(now, QUEUE_TIME);
         if self.last_piece.replace(now).is_none_or(|previous| now.since(previous) > IDLE_GAP) {
@@ -88,14 +97,16 @@ impl QueueDelay {
         }
     }
 
-    /// Records a piece from a peer. Other nodes are then filling the queues too, so a late acknowledgement does not
-    /// prove that a round trip has risen.
+    /// Records a piece from a peer. Other nodes are then filling the queues too, so even the first piece of our own
+    /// burst may have waited. `shortest_ack_time` is set to zero, so that it has no effect during this burst.
     pub(super) fn record_received_piece(&mut self, now: Time) {
         self.record_piece(now);
         self.shortest_ack_time = Some(Duration::ZERO);
     }
 
-    /// Whether `time` is shortly after the end of a transfer, but late enough for the queues to have drained.
+    /// Whether `time` is in the quiet period just after a transfer. That period begins when the queues have drained,
+    /// and ends two ticks of `Transfers::tick` after the last piece. A ping that is sent then measures the round trip
+    /// without queues, even if the node sends one large value after another.
     pub(super) fn is_between_transfers(&self, time: Time) -> bool {
         self.last_piece.is_some_and(|last_piece| {
             let (drained_at, idle_at) = (last_piece + 2 * self.delay, last_piece + 2 * super::TICK);
@@ -108,7 +119,8 @@ impl QueueDelay {
         !self.delay.is_zero() && now < self.until + time
     }
 
-    /// Whether the last measured queue is so long that the protocol's fixed timeouts do not cover it.
+    /// Whether the last measured queueing delay exceeds the longest round trip that the protocol's fixed timeouts allow
+    /// for.
     pub(super) fn is_long(&self) -> bool {
         self.delay > ROUND_TRIP_COVERED
     }
@@ -134,12 +146,13 @@ pub(super) struct Window {
     last_mark: u64,
     /// The link's smoothed seconds per byte, measured alongside this node's other traffic.
     seconds_per_byte: f32,
-    /// The bandwidth-delay product for stripes: the bytes in flight that only cover the round trip. All links queue the
-    /// same amount beyond it, so near and far peers get equal shares of this node's network port.
+    /// The link's bandwidth-delay product, for stripes: the bytes that can be in flight without waiting in any queue.
+    /// Each link may send two pieces beyond it. All links thus queue about the same amount, and near and far peers get
+    /// equal parts of this node's uplink. `None` until the first stripe.
     bandwidth_delay_bytes: Option<usize>,
 }
 
-/// A requested acknowledgement, and the bytes that it covers.
+/// An acknowledgement that was requested, and the number of bytes that it will confirm.
 #[derive(Debug)]
 struct Mark {
     id: u64,
@@ -191,7 +204,8 @@ impl Window {
         let bandwidth_delay_bytes = *self
             .bandwidth_delay_bytes
             .get_or_insert((INITIAL_RATE * round_trip.as_secs_f32()) as usize);
-        // Grow the pieces before adding more, since a third piece would give this link 50 % more than the others.
+        // The limit is two pieces of `base_bytes`, plus the bandwidth-delay product. Divide that product between two
+        // larger pieces instead of using it for a third piece, which would give this link 50 % more than the others.
         let base_bytes = self.bytes_in(PIECE_TIME).saturating_add(PIECE_SHARE_BYTES).min(bytes_max);
         let piece = (base_bytes + bandwidth_delay_bytes / 2).min(bytes_max);
         let in_flight: usize = self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
@@ -205,7 +219,8 @@ impl Window {
         self.add_mark(now, bytes, is_sample, is_stripe)
     }
 
-    /// Counts sent bytes. Returns a mark for the peer to acknowledge once `mark_bytes` were sent in quick succession.
+    /// Counts sent bytes. Once `bytes_per_mark` have been sent since the last mark, returns a new mark for the peer to
+    /// acknowledge. The count starts over if that takes longer than `IDLE_GAP`.
     pub(super) fn send(&mut self, now: Time, bytes: usize, mark_bytes: usize) -> Option<u64> {
         if now.since(self.unmarked_since) > IDLE_GAP {
             (self.unmarked_bytes, self.unmarked_since) = (0, now);
@@ -234,8 +249,8 @@ impl Window {
         self.last_mark
     }
 
-    /// Handles the acknowledgement of a mark, and adapts the window to how long it took. Returns the bytes that the
-    /// mark covered, or 0 if it is unknown.
+    /// Handles the acknowledgement of a mark, and adapts the window to how long it took. `estimate` has the link's
+    /// round trip. Returns the number of bytes that are confirmed, or 0 if the mark is unknown.
     pub(super) fn acknowledge(
         &mut self,
         now: Time,
@@ -266,7 +281,9 @@ impl Window {
 
     /// Adapts the window to a mark that was acknowledged after `elapsed`.
     fn resize(&mut self, mark: &Mark, elapsed: Duration, target_delay: Duration) {
-        // Scale the bytes that were in flight to the target delay, at most doubling them.
+        // Find the window with which the acknowledgement would have taken `target_ack_time`. For example, if 100 KB in
+        // flight took twice that time, it is 50 KB. It is at most twice the bytes that were in flight, before the
+        // constant is added.
         let target_bytes = (mark.in_flight_at_send as f32
             * target_delay.div_duration_f32(elapsed).min(2.0)) as usize
             + SHARE_BYTES;
@@ -290,15 +307,18 @@ impl Window {
         if let Some(bandwidth_delay_bytes) =
             self.bandwidth_delay_bytes.as_mut().filter(|_| mark.is_stripe)
         {
-            // The round trip without queues. An acknowledgement also waits for its piece to be transmitted.
+            // The round trip without queues. `shortest_ack_time` also includes the time to transmit a piece, so
+            // subtract that.
             let path_delay =
                 estimate.latest_round_trip().max(shortest_ack_time.saturating_sub(PIECE_TIME));
             let path_delay = if path_delay < NEAR_ROUND_TRIP { Duration::ZERO } else { path_delay };
-            // The portion of the bytes in flight that covered that round trip.
+            // The bandwidth-delay product by this sample: the rate at which the bytes in flight were delivered, times
+            // that round trip.
             let needed = (mark.in_flight_at_send as f32
                 * path_delay.div_duration_f32(elapsed).min(1.0)) as usize;
-            // If the piece took clearly longer than the round trip, it met a queue: move a quarter of the way to
-            // `needed`. Otherwise the link may have more capacity, so allow twice as much.
+            // If the piece took clearly longer than the round trip, it met a queue, so the link is full: move a quarter
+            // of the way to `measured_product`. Otherwise the link may have more capacity, so allow twice
+            // `measured_product`.
             let was_queued = elapsed > path_delay * 5 / 4 + PIECE_TIME.min(path_delay / 2);
             *bandwidth_delay_bytes = if was_queued {
                 (3 * *bandwidth_delay_bytes + needed) / 4
