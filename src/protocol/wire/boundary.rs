@@ -58,7 +58,7 @@ pub enum Request<'a> {
         /// The time and the random seed of the execution.
         moment: Moment,
     },
-    /// Like [`Request::Operate`], but ordered after the writes that share its output.
+    /// Like [`Request::Operate`], but executed after the writes that were submitted earlier with the same `Output`.
     OperateInOrder {
         /// The operation to execute, which must be read-only.
         operation: &'a Operation<'a>,
@@ -326,10 +326,11 @@ impl Sender {
         output.send.push(self.wrap([to].into(), lane, message, write_bytes));
     }
 
-    /// Adds a pushed write to the output, batching it into an earlier push to the same peers if that has room.
+    /// Adds a write to the output as a push to the peers `to`, who pass it on to the peers in `relay`, if any. The
+    /// write is appended to an earlier push message with the same recipients if that has room.
     ///
-    /// A write never joins a push of an earlier epoch. Peers that are still in that epoch would see a write from the
-    /// future, and treat it as a protocol violation.
+    /// A write is never appended to a message of an earlier epoch. Peers that are still in that epoch would see a write
+    /// from the future, and treat it as a protocol violation.
     #[inline]
     pub(crate) fn push(
         self,
@@ -348,7 +349,8 @@ impl Sender {
         for send in output.send.iter_mut().rev().filter(can_take_write) {
             match &mut send.envelope.message {
                 Message::Push { writes, relay: queued_relay } if *queued_relay == relay => {
-                    // If the write overwrites the message's last write, it replaces that write and covers its dot.
+                    // If the message's last write is this origin's previous write to the same cell, send only the new
+                    // one. `cover` makes it stand for the earlier write's dot too.
                     if let Some(last) = writes.last_mut()
                         && write.cover(last)
                     {
@@ -427,8 +429,8 @@ mod tests {
     use crate::protocol::model::cell::{CellWrite, Content};
     use crate::protocol::model::stamp::{Lamport, Stamp};
 
-    /// An output may span two epochs: when the log ends a strong epoch, the held writes of clients run and are pushed
-    /// at once.
+    /// An output may span two epochs: when the log ends a strong epoch, the clients' writes that waited for the switch
+    /// run and are pushed at once.
     #[test]
     fn writes_of_different_epochs_never_share_a_push() {
         let (shard, origin, to) = (ShardId(0), Origin(1), Arc::from([NodeId(2)]));

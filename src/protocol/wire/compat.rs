@@ -34,8 +34,9 @@ pub enum Relayed {
     },
     /// The request was rejected, or its outcome is unknown.
     Refused(Refusal),
-    /// The request is returned unexecuted. For example, its receiver does not vote or has no disk space for it, or the
-    /// request's term or the epoch of its ticket has ended.
+    /// The request is handed back to its sender unexecuted. For example, the receiver is not a voter or has no disk
+    /// space for it. Or the log can no longer apply it, because the sender's term or the epoch of the request's ticket
+    /// has ended.
     Returned(Call),
 }
 

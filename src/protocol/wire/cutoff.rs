@@ -1,13 +1,17 @@
-//! Terms and cutoffs, by which the log voids writes that nobody waits for any more. They exist from wire level 28.
+//! Terms and cutoffs, which make the log ignore writes that no client waits for any more. They exist from wire level
+//! 28.
 //!
-//! The consensus library cannot withdraw an entry, so it may decide the entry minutes after its client was told
-//! `UNKNOWN`. The write would then take effect after the client has read the key and found it unchanged.
+//! The consensus library cannot withdraw an entry, so it may decide one minutes after the client was told `UNKNOWN`.
+//! For example, a client of node A sends `SET x 1` and gets `UNKNOWN`. It reads `x` and finds the old value. Only then
+//! is the `SET` decided, and changes `x` after all.
 //!
-//! Each request therefore carries the [`Term`] of its client's node, and each entry carries the term of the node that
-//! proposed it. The ledger keeps the highest term that the log has seen of every node, the node's *cutoff*. A request
-//! or entry whose term is below its node's cutoff is *void*: the log does not apply it.
+//! To prevent that, each request carries the [`Term`] of its client's node, and each entry carries the term of the node
+//! that proposed it. For every node, the ledger keeps the highest term that the log has seen: the node's *cutoff*. A
+//! request or entry whose term is below its node's cutoff is *void*, and the log does not apply it.
 //!
-//! A node raises its own term when it gives up a write. The voters raise a node's term when that node goes down.
+//! A node raises its own term when it *gives up* a write, by answering `UNKNOWN`. The voters raise a node's term when
+//! that node goes down. In the example, the `SET` has term 0, and A sends the read in term 1. The read waits until A's
+//! cutoff is 1, and from then on the `SET` is void.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +21,12 @@ use super::ticket::Ticket;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 
-/// The most nodes that have a cutoff of their own in one epoch. Beyond that, the lowest cutoff becomes the shared
-/// cutoff of all unlisted nodes.
+/// The most nodes that have a cutoff of their own in one epoch. If there are more, the lowest of their cutoffs becomes
+/// `Cutoffs::floor`, which applies to all other nodes.
 pub(crate) const CUTOFFS_MAX: usize = 256;
 
-/// A node's term. Fields are compared in order, so a raise by the voters outranks any raise by the node itself.
+/// A node's term. Terms are compared by `down` first. So the term that the voters set when a node goes down is above
+/// every term that the node had reached by giving up writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Term {
     /// The epoch and log slot at which a voter last saw the node go down.

@@ -48,8 +48,8 @@ pub(crate) struct Declaration {
     pub(crate) request: Option<ModeRequest>,
     /// The ids of the `ModeRequest`s, from any member, that `quorumor mode` has cancelled at this member.
     pub(crate) cancelled: Vec<u64>,
-    /// Whether the member shut down gracefully, and has not been linked with a majority since. Such a member does not
-    /// count towards majorities.
+    /// Whether the member announced a clean stop, and has not been linked with a majority since. Such a member is left
+    /// out when a majority of the members is counted.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) is_resting: bool,
     /// Whether an operator has set the number of voters at this member, with `quorumor mode strong --voters N`.

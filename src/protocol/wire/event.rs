@@ -114,7 +114,7 @@ pub enum Event {
         /// Why the node needs the copy.
         why: Distrust,
     },
-    /// A resync has given up the peer from which it was fetching the full copy, and looks for another.
+    /// A resync has stopped fetching the full copy from its current peer, and looks for another.
     Refilling,
     /// Never emitted; kept for compatibility. Earlier releases gave a node's writes new stamps after a resync.
     Rewritten {

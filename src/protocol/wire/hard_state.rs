@@ -1,10 +1,11 @@
-//! A node's hard state: its durable voter id, fence and copy of the ledger.
+//! A node's hard state: what it must remember of strong mode across a restart. That is mainly its voter id, its fence
+//! and its copy of the ledger.
 //!
-//! Only this file changes a [`HardState`], apart from its ledger, which the log's entries change. "Level N" marks what
-//! exists from that wire level on.
+//! Only the methods in this file change a [`HardState`]. The exception is its ledger, which the log's entries change.
+//! "Level N" marks a field that exists from that wire level on.
 //!
-//! - A *group* is one log with its voters. Before a group is bootstrapped, the members *consent* to its initial
-//!   configuration. A member consents to only one group at a time.
+//! - A *group* is one log with its voters. It begins only after the members have *consented* to its initial
+//!   configuration. A member consents to only one group at a time, so that no two logs begin.
 //! - A *candidate* has picked a voter id, and waits for the log to add that id to the voter set.
 //! - A *fence* stops a member's local writes during a mode switch.
 
@@ -39,8 +40,8 @@ pub(crate) struct HardState {
     pub(crate) fenced_with: Vec<NodeId>,
     /// Whether this voter *follows* the log: it takes strong writes only from the log, and not from gossip.
     pub(crate) following: bool,
-    /// Whether this member must resync, because it missed a switch to strong mode and some of its data cannot merge as
-    /// late writes. Being left out of a switch does not by itself set this.
+    /// Whether this member must resync: it missed a switch to strong mode, and some of its data cannot merge as late
+    /// writes. Despite the name, a member that a switch has left out has this set only in that case.
     pub(crate) left_out: bool,
     /// Whether this member has seen its voter id in the voter set, and so is no longer a candidate.
     #[serde(rename = "seated")]
@@ -51,15 +52,16 @@ pub(crate) struct HardState {
     /// The `--consistency` flag of the last start; absent in directories of 0.1.0.
     #[serde(default)]
     pub(crate) flag: Option<StoredFlag>,
-    /// The generation that this member belongs to.
+    /// The generation that this member belongs to, and the state of the recovery or restore that began it.
     #[serde(default)]
     pub(crate) lineage: Lineage,
-    /// Whether this member has writes that missed a switch, and sends no data until they can merge (`strong::late`).
-    /// Level 24.
+    /// Whether this member has late writes, which missed a switch to strong mode. It then sends its peers no data until
+    /// those writes can merge (`strong::late`). Level 24.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_late_writes: bool,
-    /// Whether this member has begun a long catch-up and is still far behind. It is encoded after the struct, as a
-    /// second value that earlier releases ignore.
+    /// Whether this member has begun a long catch-up with its peers and is still far behind. This has nothing to do
+    /// with syncing the disk. The journal record has the flag after the struct, as a second value that earlier releases
+    /// ignore.
     #[serde(skip)]
     pub(crate) is_unsynced: bool,
 }
@@ -85,13 +87,13 @@ impl HardState {
         self.ledger.mode() == Mode::Strong
     }
 
-    /// Whether the cluster was recovered without this node.
+    /// Whether `quorumor recover` has begun a new generation without this node.
     pub(crate) fn is_superseded(&self) -> bool {
         self.lineage.superseded_by.is_some()
     }
 
-    /// Whether this member, whose node id is `own`, is the only voter in the ledger, but has lost that voter id or no
-    /// longer follows the log.
+    /// Whether the log has no working voter left: this member, whose node id is `own`, is the only voter in the ledger,
+    /// but it has lost that voter id or no longer follows the log.
     pub(crate) fn has_lost_only_vote(&self, own: NodeId) -> bool {
         let is_only_voter = self.ledger.voter_set.values().eq([&own]);
         is_only_voter && !(self.is_voter_in(&self.ledger) && self.following)
@@ -157,8 +159,8 @@ impl HardState {
         (self.fenced, self.fenced_with) = (epoch, members.to_vec());
     }
 
-    /// Records that this member must resync (`left_out`). Also sets `has_late_writes`, if `set_has_late_writes` allows
-    /// it.
+    /// Records that this member must resync, by setting `left_out`. It then also counts as having late writes, if the
+    /// last strong epoch can merge such writes.
     pub(crate) fn require_resync(&mut self) {
         self.left_out = true;
         let has_late_writes = true;
@@ -190,8 +192,8 @@ impl HardState {
         self.lineage = lineage;
     }
 
-    /// Resets the ledger for the generation that this member has joined, with no log and a target of `wanted` voters.
-    /// Returns the generation's first epoch.
+    /// Resets the state for the generation that this member has joined: there is no group, no fence and no pending
+    /// resync. `wanted` is the target number of voters. Returns the generation's first epoch.
     pub(crate) fn begin_generation(&mut self, wanted: u32) -> Epoch {
         let (epoch, wall) = (self.lineage.generation.epoch, self.ledger.wall);
         self.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
@@ -212,7 +214,7 @@ impl HardState {
         self.lineage.merging.take().is_some()
     }
 
-    /// Records that the roster no longer comes from a backup.
+    /// Records that the roster is no longer the one from a restored backup, which listed the old cluster's members.
     pub(crate) fn renew_roster(&mut self) {
         self.lineage.has_old_roster = false;
     }
@@ -224,8 +226,9 @@ impl HardState {
         self.following = false;
     }
 
-    /// Resets the count of applied slots, so that any peer's ledger counts as newer. A voter that has lost log records
-    /// needs this, because it cannot tell whether it has applied all slots before its last one.
+    /// Resets the count of applied slots, so that this member takes any peer's ledger for newer than its own. A voter
+    /// needs this after it has lost log records: its ledger may say slot 100, although the effects of earlier slots are
+    /// missing.
     pub(crate) fn forget_slots(&mut self) {
         self.ledger.slot = 0;
     }
@@ -250,7 +253,8 @@ impl HardState {
             self.former_voters.insert(voter, node);
             return true;
         };
-        // A set of one voter is never full, because that voter can leave only after its successor was added.
+        // The last voter cannot be removed. To replace it, its successor must be added first, so a set of one is never
+        // full.
         let is_full = voter_count > 1 && voter_count >= ledger.voters_max();
         if is_full || ledger.voter_of(node).is_some() {
             return false;
@@ -268,6 +272,7 @@ impl HardState {
     pub(crate) fn apply(&mut self, applied: Applied) {
         self.ledger.slot = applied.slot;
         self.ledger.wall = applied.wall;
+        // `opened` describes the last strong epoch.
         if let Some(strong_epoch) = &mut self.ledger.opened {
             strong_epoch.count = applied.count;
             strong_epoch.extension.sessions.update(applied.sessions);
@@ -295,7 +300,7 @@ pub(crate) struct Applied {
     pub(crate) wall: WallTime,
     /// How many cells the log has written in the last strong epoch.
     pub(crate) count: u64,
-    /// The sessions that the slot has changed. Level 24.
+    /// The sessions, which record each sender's applied tickets, as far as the last slot has changed them. Level 24.
     #[serde(default, skip_serializing_if = "Sessions::is_empty")]
     pub(crate) sessions: Sessions,
 }
@@ -306,7 +311,8 @@ pub(crate) struct StoredFlag {
     /// The flag's value at the last start, or `None` if it was not given.
     pub(crate) mode: Option<Mode>,
     pub(crate) change: FlagChange,
-    /// The ids of the requests to switch that `quorumor mode` has cancelled at this node.
+    /// The ids of the switch requests that members have made because of their flag, and that an operator has cancelled
+    /// with `quorumor mode` at this node.
     pub(crate) cancelled: Vec<u64>,
     /// Whether `quorumor mode eventual` was given before the cluster was ever strong.
     pub(crate) declined: bool,
@@ -317,10 +323,11 @@ pub(crate) struct StoredFlag {
 pub(crate) enum FlagChange {
     /// The flag has not changed, or the change has been dealt with.
     Settled,
-    /// The node is new. Once it has the roster, it compares its flag with that of the member that it replaces, if any.
+    /// The node is new, so it cannot tell yet whether the flag has changed. Once it has the roster, it compares its
+    /// flag with that of the member that it replaces, if any.
     Unknown,
     /// The flag changed, and the node does not know the cluster's current mode yet.
     Changed,
-    /// The node requests a switch in its roster entry.
+    /// The node has put this request for a switch into its roster entry.
     Requested(ModeRequest),
 }

@@ -1,17 +1,24 @@
 //! The ledger, which is the replicated log's state apart from the cells, and the log entries that change it.
 //!
 //! The ledger records the cluster's epoch and mode, which writes of earlier epochs are valid, and the voters. Every
-//! voter applies the same entries in the same order, so all reach the same ledger. Non-voters copy a voter's. A *group*
-//! is one log with its voters. "Level N" marks what exists from that wire level on.
+//! voter applies the same entries in the same order, so all reach the same ledger. Non-voters copy a voter's.
+//!
+//! A *group* is one log with its voters. A cluster begins a new group if its voters are lost. "Level N" after a field
+//! means that the field exists from wire level N on.
 //!
 //! # Epochs
 //! Even epochs are eventual, and odd ones strong. An aborted switch advances to the next eventual epoch: epochs never
 //! go back.
 //!
-//! The log of a strong epoch writes under its own origin, and its n-th cell has sequence number n. The Lamport counter
-//! of a write is the counter at the epoch's start plus the sequence number of the write's last cell. The *base* is the
-//! set of writes that the strong epoch began with. A write from before the last strong epoch is *late* if that epoch's
-//! base lacks its dot.
+//! In a strong epoch the log has an origin of its own, and numbers its cells from 1. A write's Lamport counter is the
+//! counter at the epoch's start plus the number of the write's last cell. If the epoch starts at 100 and its first
+//! write has two cells, that write gets the counter 102.
+//!
+//! The *base* is the set of writes that the strong epoch began with. A write from before the last strong epoch is
+//! *late* if that epoch's base lacks its dot, for example because its node was offline during the switch.
+//!
+//! Late writes cannot merge with the cells that commands write below wire level 24. A strong epoch that began below
+//! that level is called a *legacy* epoch.
 //!
 //! # Time
 //! All voters must expire keys at the same point in the log. So the log has a time of its own, which the entries carry
@@ -53,7 +60,8 @@ pub struct InitialConfig {
     pub voters: BTreeMap<Voter, NodeId>,
     /// The target number of voters.
     pub wanted: u32,
-    /// The earlier groups that this one succeeds because all their voters were lost, oldest first.
+    /// The ids of the earlier groups that lost all their voters and that this group continues, oldest first. Groups
+    /// that only lost their majority in eventual mode are in `Ledger::replaced` instead.
     #[serde(default)]
     pub succeeds: Vec<[u8; 16]>,
 }
@@ -96,14 +104,13 @@ pub(crate) struct StrongEpoch {
 /// The fields that wire levels from 24 on add to [`StrongEpoch`]. Empty at lower levels.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Extension {
-    /// The wire level at which the epoch began. `None` below level 24, where commands write cells that late writes
-    /// cannot merge with.
+    /// The wire level at which the epoch began, or `None` for a legacy epoch (below level 24).
     pub(crate) level: Option<u8>,
-    /// The last strong epoch that began below 24. Writes that missed that epoch never merge.
+    /// The last legacy epoch before this one. A write that missed it never merges, even after the wire level has risen.
     pub(crate) legacy: Option<Epoch>,
     /// The tickets of the forwarded writes that the log has applied in this epoch.
     pub(crate) sessions: Sessions,
-    /// Each node's lowest term whose writes the log still applies. Level 28.
+    /// For each node, the lowest term whose writes the log still applies. Level 28.
     #[serde(default, skip_serializing_if = "Cutoffs::is_empty")]
     pub(crate) cutoffs: Cutoffs,
 }
@@ -126,14 +133,14 @@ pub(crate) struct Ledger {
     /// The present epoch.
     pub(crate) epoch: Epoch,
     pub(crate) phase: Phase,
-    /// The last strong epoch, which may be the present one. `None` if the cluster was never strong.
+    /// The strong epoch that was opened last, which may be the present one. `None` if the cluster was never strong.
     pub(crate) opened: Option<StrongEpoch>,
     /// The voters, and the node of each.
     #[serde(rename = "seats")]
     pub(crate) voter_set: BTreeMap<Voter, NodeId>,
     /// The target number of voters.
     pub(crate) wanted: u32,
-    /// The number of slots applied.
+    /// The number of log slots applied.
     pub(crate) slot: u64,
     /// The log's time: the latest wall time in any entry since the last rewind.
     pub(crate) wall: WallTime,
@@ -144,8 +151,8 @@ pub(crate) struct Ledger {
     /// How often the log's time was set back.
     #[serde(default)]
     pub(crate) rewinds: u32,
-    /// The ids of the groups that this one replaced in eventual mode, oldest first, each with the epoch of its
-    /// replacement. Level 22.
+    /// The earlier groups that lost their majority in eventual mode and were replaced, oldest first. Each is listed
+    /// with its id and the epoch of its replacement. Level 22.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaced: Vec<([u8; 16], Epoch)>,
 }
@@ -158,7 +165,8 @@ pub struct Call {
     pub(crate) operation: Vec<u8>,
     /// The time and random seed with which every voter executes the operation.
     pub(crate) moment: Moment,
-    /// Whether this is a read that must be ordered after the preceding writes.
+    /// Set for a read that its connection sent behind a write. The read then goes through the log too, so that it
+    /// cannot overtake that write.
     #[serde(default)]
     pub(crate) in_order: bool,
     /// The id of a forwarded write, by which the log skips duplicates.
@@ -167,8 +175,9 @@ pub struct Call {
     /// The client's node and its term, if that node has forwarded or routed the call. Level 28.
     #[serde(default)]
     pub(crate) author: Option<Author>,
-    /// How long ago the call reached its client's node. Set only when the call is repeated at another voter, and never
-    /// in the log. Level 29.
+    /// How long ago the client's node received the call. That node sets it when it sends the call again to another
+    /// voter, which may answer from its reply cache. The voter uses it to check that a TTL set by the first copy did
+    /// not start too early. Never in the log. Level 29.
     #[serde(default)]
     pub(crate) age: Option<Duration>,
     /// Set when a voter returns the call unexecuted because it has no disk space for it. Never in the log. Level 29.
@@ -194,7 +203,8 @@ pub(crate) struct CallRef<'a> {
     pub(crate) author: Option<Author>,
 }
 
-/// Leaves out trailing defaults, which earlier releases could not decode.
+/// Encodes the fields as a tuple, and omits those at its end that have their default values. Earlier releases do not
+/// know these fields, and could not decode the longer tuple.
 impl Serialize for CallRef<'_> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (operation, moment) = (serde_bytes::Bytes::new(self.operation), self.moment);
@@ -284,8 +294,8 @@ pub(crate) enum Entry<'a> {
         epoch: Epoch,
         #[serde(borrow)]
         calls: Vec<CallRef<'a>>,
-        /// How many rewinds the proposer had applied. If the log has applied another since, the times in the calls are
-        /// outdated.
+        /// How many rewinds the proposer had applied. If the log has applied another since, the times in the calls
+        /// would undo that rewind. Voters then use the log's time instead, or skip the entry if it has a `header`.
         #[serde(default)]
         rewinds: u32,
         /// The proposer's term, the cutoffs that the entry raises, and the start of its TTLs. Level 28.
@@ -300,8 +310,8 @@ pub(crate) enum Entry<'a> {
         #[serde(default)]
         without: Vec<(NodeId, u64)>,
     },
-    /// Begins the strong epoch `epoch`. The fields are those of `StrongEpoch`, and the fingerprint that all voters have
-    /// once they hold the base.
+    /// Begins the strong epoch `epoch`. `base`, `lamport` and `level` go into the ledger's `StrongEpoch`. `fingerprint`
+    /// is the one that every voter must have once it stores the base.
     Open {
         epoch: Epoch,
         base: Digest,
@@ -317,11 +327,11 @@ pub(crate) enum Entry<'a> {
     Relax { epoch: Epoch },
     /// Changes the voter set: adds a voter at a node (`Some`) or removes it (`None`).
     ///
-    /// Ignored unless the voter set has changed exactly `after` times, because an entry may be decided long after it
-    /// was proposed, and the same change may be proposed repeatedly.
+    /// `after` is the proposer's `Ledger::reconfigurations`, and the entry is ignored if the voter set has changed
+    /// since. An entry may be decided long after it was proposed, and the same change may be proposed repeatedly.
     Seats { changes: Vec<(Voter, Option<NodeId>)>, after: u64 },
-    /// Applies an orphan, a write of an earlier epoch that no other member had, if its writer had seen the key's
-    /// current value. Only releases before 0.4.0 propose this entry.
+    /// Applies an orphan: a write of an earlier epoch that no other member had. It takes effect only if its writer had
+    /// seen the key's current value. Only releases before 0.4.0 propose this entry.
     Adopt { stamp: Stamp, dot: Dot, cell: CellWrite },
     /// Sets the target number of voters to `wanted`. Ignored unless the target still is `before`.
     Voters { wanted: u32, before: u32 },
@@ -341,7 +351,8 @@ pub(crate) struct Header {
 }
 
 impl Ledger {
-    /// Returns the lowest term in which a node's writes are still applied. `node` is an id as in `Author::node`.
+    /// Returns the lowest term in which a node's writes are still applied. `node` is the node's id shortened to 64
+    /// bits, as in `Author::node`.
     pub(crate) fn cutoff(&self, node: u64) -> Term {
         self.opened.as_ref().map(|it| it.extension.cutoffs.of(node)).unwrap_or_default()
     }
@@ -364,23 +375,23 @@ impl Ledger {
         self.opened.as_ref().is_some_and(|opened| opened.extension.level.is_some())
     }
 
-    /// Whether this late cell can merge. It cannot if
-    /// - `merges_late_writes` is false, or the cell missed a strong epoch that began below level 24;
-    /// - it was written in a strong epoch, because such a cell is late only if its log was lost; or
-    /// - the mode is strong, and the cell is too large for a log entry.
+    /// Whether this late cell can merge. It cannot in these cases:
+    /// - The last strong epoch is a legacy epoch, or the cell missed an earlier legacy epoch.
+    /// - A log wrote the cell. The writes of a strong epoch are normally in the next one's base, so that log was lost.
+    /// - The mode is strong, so the cell must go through the log, but it is too large for an entry.
     pub(crate) fn can_merge(&self, stamp: Stamp, cell: &CellWrite) -> bool {
         let fits = self.mode() == Mode::Eventual || cell.bytes() <= LATE_CELL_BYTES_MAX;
         let missed_legacy_epoch = self.legacy_epoch().is_some_and(|legacy| stamp.epoch <= legacy);
         self.merges_late_writes() && fits && !stamp.epoch.is_strong() && !missed_legacy_epoch
     }
 
-    /// Returns the last strong epoch that began below level 24.
+    /// Returns the last legacy epoch: the last strong epoch that began below level 24.
     pub(crate) fn legacy_epoch(&self) -> Option<Epoch> {
         let opened = self.opened.as_ref()?;
         if opened.extension.level.is_none() { Some(opened.epoch) } else { opened.extension.legacy }
     }
 
-    /// Whether a member with the vector `held` has all data of the last strong epoch: its base and all of the log's
+    /// Whether a member with this version vector has all data of the last strong epoch: its base and all of the log's
     /// writes. After a switch to eventual mode, a member needs that before it serves. Always true in strong mode.
     pub(crate) fn is_ready(&self, held: &VersionVector) -> bool {
         let Some(opened) = &self.opened else { return true };
@@ -446,11 +457,11 @@ pub(crate) struct Rewind {
     pub(crate) epoch: Epoch,
     /// The entry applies only after exactly this many earlier rewinds, because several voters may propose it.
     pub(crate) rewinds: u32,
-    /// The log's time at the instant when the members' clocks showed `to`. The log's time goes back by the difference.
+    /// The log's time at the instant when the members' clocks showed `to`. The log's time goes back by `from - to`.
     pub(crate) from: WallTime,
     pub(crate) to: WallTime,
-    /// Expiry times that were written with a greater Lamport counter than this move back too, because they were
-    /// computed from the wrong time.
+    /// The log's Lamport counter when the proposer saw the log's time jump forward, or first saw that time. Expiry
+    /// times that were written after it were computed from the wrong time, so they go back by `from - to` too.
     pub(crate) since: Lamport,
 }
 

@@ -10,7 +10,7 @@ use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::version::VersionVector;
 
-/// How many origins identify the history before a fork: at most 9 KiB in a handshake.
+/// The most origins in `Generation::origins`. They take at most 9 KiB in a handshake.
 pub(crate) const ORIGINS_MAX: usize = 1_024;
 
 /// How many replaced generations are remembered. A member of an older generation still exchanges no data with this one,
@@ -31,8 +31,8 @@ pub(crate) struct Generation {
     pub(crate) kind: Kind,
     /// The ids of the generations that recoveries have replaced by this one. Their members must stop serving.
     pub(crate) replaced: Vec<u64>,
-    /// Origins that wrote before the fork. A new node is in generation 0, and so is a member that has missed all forks.
-    /// They differ in that only the old member holds writes of these origins.
+    /// Origins that wrote before the fork. They tell a new node from a member that has missed all forks: both are in
+    /// generation 0, but only the old member has writes of these origins.
     pub(crate) origins: Vec<Origin>,
 }
 

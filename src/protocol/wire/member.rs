@@ -1,4 +1,7 @@
 //! Roster entries, and the handshake that members exchange.
+//!
+//! An *incarnation* is the time during which a node writes under one origin. A node numbers its incarnations in rising
+//! order.
 
 use std::cmp::Reverse;
 
@@ -44,18 +47,19 @@ pub struct Member {
 
 /// An earlier origin of a member.
 ///
-/// This release uses only `origin`. Releases before 0.4.0 wrote a returning member's unseen writes again under its new
-/// origin, and the other fields record their progress.
+/// This release uses only `origin`, and keeps the other fields for the format's sake. In releases before 0.4.0, a
+/// returning member took a new origin, and repeated under it those of its old writes that the cluster had not seen. The
+/// other fields recorded how far it had got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Former {
     /// The origin.
     pub origin: Origin,
-    /// The first sequence number among the old origin's writes that the member has written again or discarded.
+    /// The first sequence number of the old origin's writes that the member has repeated or discarded.
     pub first: u64,
     /// The last such sequence number, or 0 if there are none.
     pub last: u64,
-    /// The dot that rewrote the last of those writes. A node may rely on the range only if it holds all dots up to this
-    /// one.
+    /// The new dot of the last repeated write. A node could rely on `first` and `last` only if it had all dots up to
+    /// this one.
     pub by: Dot,
 }
 
@@ -72,15 +76,17 @@ pub enum Clearance {
     Behind,
 }
 
-/// Ranks a node's side of a network partition, by comparing the fields in order. If two sides must join each other's
-/// data, the side with the lower rank begins.
+/// Decides which side of a healed network partition goes first, if each must join a full copy of the other's data. The
+/// side with the lower rank begins. Ranks compare by their fields in order, and each node computes its side's rank from
+/// its own roster and horizon.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Rank {
     /// The number of active members.
     pub(crate) members: u32,
     /// The lowest id among the active members. The side with the lower id ranks higher.
     pub(crate) first: Reverse<NodeId>,
-    /// The number of dots in the node's horizon, plus a large amount for each fold, because a fold shrinks the horizon.
+    /// How many dots are in the node's horizon, which shows how far it has collected tombstones. A fold removes dots
+    /// from the horizon, and should not lower the rank. So each fold adds a number that exceeds any count of dots.
     pub(crate) collected: u64,
     /// The hash of the horizon, as a last tie-breaker.
     pub(crate) horizon: DigestHash,
@@ -106,16 +112,16 @@ pub struct Handshake {
     /// Whether the sender wants a full copy from the receiver, to join it with its own data. It sends the receiver no
     /// data meanwhile.
     pub filling: bool,
-    /// The rank of the sender's side.
+    /// The rank of the sender's side, in case the two nodes meet after a partition.
     pub rank: Rank,
     /// The sender's own roster entry.
     pub entry: Option<Write>,
     /// The receiver's origin as the sender knows it, and whether the sender accepts that origin's data.
     pub you: Option<(Origin, Clearance)>,
-    /// The highest incarnation number of the receiver that the sender knows. If it exceeds the receiver's own, the
-    /// receiver has lost the records of an incarnation.
+    /// The highest incarnation number of the receiver that the sender knows. If it exceeds the receiver's own number,
+    /// the receiver has lost part of its journal, or was started from an old copy of its directory.
     pub yours: u64,
-    /// The sender's view of the voter group and the mode.
+    /// What the sender knows about the voters and the consistency mode.
     pub knows: Option<Box<Knows>>,
     /// Whether the sender executes clients' writes locally, which means that the cluster is running in eventual mode.
     pub direct: bool,

@@ -1,7 +1,12 @@
 //! The result of a task, wherever it was executed. The text of a [`Failure`] is the error that Redis clients get.
 //!
-//! A task that was executed has an `Answer`, which may be the command's own error (`Refused`), such as a wrong type. A
-//! task that has no answer has a `Failure`. A `Refusal` is one of the failures that nodes can send to each other.
+//! Three error types have similar names:
+//!
+//! | Type | Meaning | Example |
+//! |---|---|---|
+//! | `Refused` | The command ran, and its `Answer` is an error | The key has the wrong type |
+//! | `Failure` | The task has no answer | Its keys are in different shards |
+//! | `Refusal` | The failures that are serialized, so that nodes can send them to each other | No quorum |
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -43,23 +48,27 @@ pub(crate) enum Failure {
     Refused(#[from] Refusal),
     #[error("{}", Refusal::OutOfMemory)]
     OutOfMemory,
-    /// A held request timed out. The error has the refusal's code, and names the reason for the wait.
+    /// The replica delayed the request for the reason `Wait`, until it timed out. The error begins with the refusal's
+    /// code, and names that reason.
     #[error("{} nothing was changed: this node waits for {}. See `quorumor status`", .0.code(), .1)]
     Waited(Refusal, Wait),
     /// Like `Waited`, from a shard's replica, which may be on another node.
     #[error("{} nothing was changed: a replica of shard {} waits for {}. See `quorumor shards`", .0.code(), .2, .1)]
     ShardWaited(Refusal, Wait, ShardId),
-    /// For a partitioned cluster's router only: the replica cannot propose the write in its ticket's epoch.
+    /// This replica has not applied the forwarded write and will not, for example because it cannot propose it in its
+    /// ticket's epoch. Another replica may have. This variant and the next two tell the `Route` that sent the write
+    /// whether to retry it.
     #[error("{}", Refusal::Busy)]
     TicketUnused,
-    /// For the router only: the ticket's epoch has ended, and no replica has applied the write.
+    /// The ticket's epoch has ended, and no replica has applied the write. It is therefore safe to send it as a new
+    /// write.
     #[error("{}", Refusal::Busy)]
     TicketExpired,
-    /// The write's term is below its node's cutoff, so the log never applies any copy of it. Carries the node's current
-    /// term, for the router.
+    /// The write's term has ended: it is below its node's cutoff, so the log never applies any copy of the write.
+    /// Carries the node's current term, in which the `Route` can send the write again.
     #[error("{}", Refusal::Busy)]
     Void(super::cutoff::Term),
-    /// Another failure, with its remedy.
+    /// Another failure, followed by advice for the operator.
     #[error("{0} {1}")]
     Advised(Box<Self>, String),
     #[error(
@@ -121,7 +130,7 @@ pub(crate) enum Failure {
     Reported(String),
 }
 
-/// Why a request was rejected, or has an unknown outcome.
+/// Why a request was rejected, or has an unknown outcome. Unlike a `Failure`, it can be sent to another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// Fewer than a majority of the voters can be reached. Nothing was changed.
@@ -181,8 +190,9 @@ impl Failure {
             if matches!(why, Refusal::NoQuorum | Refusal::NotBegun))
     }
 
-    /// For a failure that the state of the cluster has caused, returns the start of a new error text: the error code
-    /// and one sentence. The caller appends its diagnosis. Returns `None` for other failures.
+    /// If the cluster's state has caused this failure, as with a lost quorum, returns the error code and "nothing was
+    /// changed". The caller appends the node's diagnosis, which gives the client a more specific error than the
+    /// failure's own text. Returns `None` for other failures.
     pub(crate) fn outage(&self) -> Option<String> {
         let opening = |code: &str| format!("{code} nothing was changed.");
         match self {
@@ -234,9 +244,10 @@ impl Outcome {
         !self.written.is_empty() || self.answer == Err(Refusal::Unknown.into())
     }
 
-    /// Returns the answer for a caller that is not a Redis client. Every error becomes a failure. If the task may have
-    /// written before the error, the failure is [`Refusal::Unknown`], because most failures promise that nothing was
-    /// changed.
+    /// Returns the answer for a caller that is not a Redis client, with every error reply turned into a failure.
+    ///
+    /// A task may write and then fail, as a script can. Most failures promise that nothing was changed, so the caller
+    /// then gets [`Refusal::Unknown`] instead. `PartlyApplied` is kept, because it makes no such promise.
     pub(crate) fn checked(self) -> Result<Answer, Failure> {
         if self.is_error() && self.may_have_written() && self.answer != Err(Failure::PartlyApplied)
         {
@@ -250,7 +261,8 @@ impl Outcome {
     }
 }
 
-/// Converts the result of an executed task. The outcome lists no write, because the task's cells are not stored here.
+/// Converts the result of an executed task. This conversion stores no cells, so the outcome lists no write. The caller
+/// can add writes with `Outcome::with`.
 impl From<TaskResult> for Outcome {
     #[inline]
     fn from(TaskResult { answer, effects, .. }: TaskResult) -> Self {

@@ -6,9 +6,9 @@
 //! `Shard::export_head`, `Shard::export_cells` and the like.
 //!
 //! - A cell that wins its merge is recorded in full. A cell that loses on arrival is recorded as lost, without its
-//!   value. Suppose that a value loses to a tombstone, which is then collected and so is missing from a snapshot.
-//!   Replaying the value over that snapshot would make it visible.
-//! - A vector merged after a delta is recorded as the dots that were new.
+//!   value, because replay could otherwise make that value visible. Suppose that it lost to a tombstone, which was then
+//!   collected and is missing from the snapshot: at replay nothing would beat the value.
+//! - When a delta is complete and the sender's version vector is merged, only the dots that were new are recorded.
 //! - Replay is idempotent. So a snapshot may be streamed while writes continue, and the journal since its start be
 //!   replayed over it.
 //! - A cell that follows another of the same origin in one piece stores its counter and sequence number as differences.
@@ -49,8 +49,8 @@ const PIECE_BYTES_MIN: usize = 1 << 20;
 pub const PIECE_BYTES_MAX: usize = 72 << 20;
 
 /// By how many bytes `check_pieces` lets a piece exceed its longest record. This is the room that `PIECE_BYTES_MAX`
-/// leaves beside the largest value. If a piece is longer, some code adds records without ever ending the piece, and
-/// would exceed [`PIECE_BYTES_MAX`] given more data.
+/// leaves beside the largest value. A longer piece shows that some code adds records without ever ending the piece.
+/// With more data, that code would exceed [`PIECE_BYTES_MAX`].
 const PIECE_BYTES_EXTRA: usize = PIECE_BYTES_MAX - VALUE_BYTES_MAX;
 
 /// The size at which a unit continues in a new piece. Even with the largest cell added, the piece stays far below its
@@ -106,7 +106,8 @@ pub struct Append {
     /// Whether the records must be synced at once, regardless of the sync interval, for example because a quorum may be
     /// waiting for them.
     pub urgent: bool,
-    /// A sync token. The caller passes it back in `Input::Durable` once these records and all earlier ones are durable.
+    /// A token with which the shard asks to be told of the sync. The caller passes it back in `Input::Durable` once
+    /// these records and all earlier ones are durable.
     pub tell: Option<u64>,
     /// The stamp and sequence number of the last cell, relative to which the next cell is encoded.
     last_cell: Option<(Stamp, u64)>,
@@ -162,7 +163,8 @@ pub(crate) enum Record {
     Counter(Lamport),
     /// A cell that won its merge.
     Cell(RecordedCell),
-    /// A cell that lost its merge, without its value, or a filler (see `role`).
+    /// A cell that lost its merge, without its value. Also a *filler*: a tombstone that only uses up a dot, and is
+    /// never stored.
     Lost(RecordedCell),
     /// A repair replaced a corrupt cell with this one, perhaps under the same stamp.
     Repaired(RecordedCell),
@@ -179,8 +181,8 @@ pub(crate) enum Record {
     Resynced,
     /// Some records were lost, so the version vector may include cells that the node lacks.
     Damaged,
-    /// Records of the consensus library: the number of the last one, whether they replace all earlier ones, and the
-    /// records.
+    /// Records of the consensus library. The fields are the number of the last record, whether the records replace all
+    /// earlier ones, and the records.
     Group(u64, bool, Vec<Bytes>),
     /// The node's vote, fence and ledger.
     HardState(Box<HardState>),
@@ -215,8 +217,8 @@ pub(crate) struct Begin {
 pub(crate) struct RecordedCell {
     pub(crate) stamp: Stamp,
     pub(crate) seq: u64,
-    /// How many directly preceding dots were earlier versions of this cell. They count as held along with the cell's
-    /// own.
+    /// How many dots directly before `seq` were earlier writes to this cell, which it replaces. Replay adds them to the
+    /// version vector along with the cell's own dot.
     pub(crate) covers: u32,
     pub(crate) cell: CellWrite,
 }
@@ -241,7 +243,7 @@ struct RunCell {
     field: Field,
     content: Content,
     seen: Seen,
-    /// See `KeptCell::known`.
+    /// The versions that this cell has beaten at this replica, beyond those that its writer had seen.
     known: Seen,
 }
 
@@ -422,7 +424,8 @@ impl Append {
     pub(crate) fn hard_state(&mut self, hard_state: &HardState) {
         let start = self.records.len();
         self.add(KIND_HARD_STATE, hard_state);
-        // `is_unsynced` follows the struct as a second value, which earlier releases ignore.
+        // `is_unsynced` (the member is far behind in a long catch-up) is not serialized with the struct. It follows as
+        // a second value, which earlier releases ignore.
         if hard_state.is_unsynced {
             msgpack::append(&mut self.records, &true);
             self.set_length(start);
@@ -597,8 +600,8 @@ impl RecordedCell {
         Self { stamp, seq, covers, cell }.checked()
     }
 
-    /// Returns the cell if its dots are possible: the first covered dot is at least 1, and the cell's own does not
-    /// exceed the stamp's Lamport counter.
+    /// Returns the cell if its numbers are possible: the earliest dot that it replaces (`seq - covers`) is at least 1,
+    /// and `seq` does not exceed the stamp's Lamport counter.
     fn checked(self) -> Result<Self, RecordError> {
         if self.seq > u64::from(self.covers) && self.seq <= self.stamp.lamport.0 {
             Ok(self)

@@ -4,9 +4,10 @@
 //! the highest number that they have seen from it. If that exceeds the voter's own after a restart, the voter knows
 //! that it has lost records.
 //!
-//! Variants are encoded by name, so they keep their released names. In those, to *found* is to bootstrap a group, a
-//! *charter* is its initial configuration, and a *seat* is a place in the voter set. To *succeed* is to replace a group
-//! whose only voter has lost its records.
+//! Variants are encoded by name, so they keep the names under which they were released. In those names:
+//! - To *found* a group is to bootstrap it, and its *charter* is its initial configuration.
+//! - A *seat* is a membership in the voter set.
+//! - To *succeed* a group is to replace it after its only voter has lost its records.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -97,8 +98,9 @@ pub enum StrongMessage {
         /// The group's initial configuration.
         charter: InitialConfig,
     },
-    /// Answers `Found` with the group that the sender has consented to. If that is not the proposed group, the member
-    /// that proposed the sender's group gets this message too. If it is lost, `Found` is resent.
+    /// Answers `Found` by naming the group that the sender has consented to. If the sender had already consented to a
+    /// different group, it names that one, and also sends this message to the member that proposed it. If the answer is
+    /// lost, `Found` is resent.
     Founded {
         /// The group's id.
         id: [u8; 16],
@@ -166,9 +168,11 @@ pub enum StrongMessage {
     Forward {
         /// The calls, each with a number that the sender has not used before.
         calls: Vec<(u64, Call)>,
-        /// Tells the receiver to accept calls again. A member that has returned one call unexecuted returns all later
-        /// ones too, so that none overtakes the returned call. The sender sets this flag once it has got back all those
-        /// calls, and has none in flight to the receiver.
+        /// Tells the receiver to execute this sender's calls again.
+        ///
+        /// Once a member has returned one call unexecuted, it also returns all later calls of that sender. Otherwise
+        /// they would overtake the returned call. The sender sets this flag when all those calls have come back, and it
+        /// has none in flight to the receiver.
         anew: bool,
     },
     /// Answers `Forward`.
@@ -308,7 +312,8 @@ pub enum StrongEvent {
     /// This member has given up its voter id, for example because it was removed from the voter set or its group has
     /// ended.
     Unseated,
-    /// This member was the only voter, has lost its vote, and cannot yet propose a successor group.
+    /// This member was the only voter, has lost its records, and cannot propose a successor group until it has heard
+    /// from `nodes`.
     Bereft {
         /// The members that are unreachable, or have not yet reported their version vectors.
         nodes: Vec<NodeId>,
@@ -323,8 +328,8 @@ pub enum StrongEvent {
         /// The nodes that vote from now on.
         nodes: Vec<NodeId>,
     },
-    /// A peer belongs to another group, and the two cannot merge: that would discard a strong epoch of one of them, or
-    /// take its epoch back.
+    /// A peer belongs to another group, and neither group can adopt the other: one of them would have to discard a
+    /// strong epoch, or return to an earlier epoch.
     Strangers {
         /// A member of the other group.
         peer: NodeId,
@@ -372,14 +377,15 @@ pub struct Knows {
     pub(crate) wall: WallTime,
     /// The primary, as far as the sender knows.
     pub(crate) primary: Option<Voter>,
-    /// The voters of the next and later slots. Empty while earlier slots may still need a former voter, and if the
-    /// sender does not follow the log.
+    /// The voters that decide the next slot and all later ones. Empty while an earlier slot may still need a voter that
+    /// has since been removed. Also empty if the sender does not follow the log.
     pub(crate) settled_voters: BTreeSet<Voter>,
     /// The sender's generation.
     pub(crate) lineage: Lineage,
     /// The sender's id in the voter set, if it has lost that voter's records.
     pub(crate) lost_vote: Option<Voter>,
-    /// Whether the sender has writes that missed a switch, and so sends no data until they can merge. Level 24.
+    /// Whether the sender has writes that missed a switch, and so sends no data until they can merge. Sent from wire
+    /// level 24.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_late_writes: bool,
 }

@@ -51,8 +51,9 @@ pub(crate) struct Session {
 pub(crate) struct Sessions(BTreeMap<u64, Session>);
 
 impl Ticket {
-    /// Returns the sender id of a node's replica: the node id, XORed down to 64 bits. The node's router uses the
-    /// bitwise NOT of this id, because router and replica count their tickets separately.
+    /// Returns the sender id of a node's replica: the XOR of the two halves of the node id. In a partitioned cluster
+    /// the node's router issues tickets too, and numbers them separately. So it needs another sender id, and uses the
+    /// bitwise NOT of this one.
     pub(crate) fn sender_of(node: NodeId) -> u64 {
         (node.0 ^ (node.0 >> 64)) as u64
     }
@@ -69,8 +70,8 @@ pub(crate) struct Issuer {
 }
 
 impl Issuer {
-    /// Returns a generator of tickets for one message. `pending` yields the tickets that the sender still waits for,
-    /// the oldest of each sender id first.
+    /// Returns a generator of tickets for one message. `pending` yields the tickets that the sender still waits for.
+    /// Among those of one sender id, the oldest must come first.
     pub(crate) fn issue(
         &mut self,
         (epoch, sender, incarnation): (Epoch, u64, u64),
