@@ -1,8 +1,8 @@
 //! Merges writes into the store, wherever they come from.
 //!
 //! For each cell, a merge adds its dot to the version vector, journals it and hands it to the store, which keeps the
-//! winning version. Outside a join, a cell whose dot is already held is skipped, so a write may arrive any number of
-//! times. The merge then reports the change or conflict, and notifies blocked clients and watches.
+//! winning version. The merge then reports the change or conflict, and notifies blocked clients and watches. Outside a
+//! join, a cell whose dot is already in the vector is skipped, so a write may arrive any number of times.
 //!
 //! Each step is in `WritePath::merge_cells` or `WritePath::merge_cell`.
 
@@ -33,11 +33,13 @@ const PREFETCHED_WRITES: usize = 64;
 struct CellDetails {
     stamp: Stamp,
     dot: Dot,
-    /// How many dots directly before this one the write stands in for, because it has overwritten their cells.
+    /// How many dots directly before this one were earlier writes to the same cell, which this write replaces. They are
+    /// never sent, and enter the vector together with this dot.
     covers: u32,
     /// The writer's code for the keyspace notification, such as `rename_from`, if the cell alone does not imply it.
     event_code: Option<u64>,
-    /// Whether this is the last cell of its key in a row, so that the store may pack the key afterwards.
+    /// Whether the write ends here or continues with another key, so that the store may now pack this key into its
+    /// compact form.
     is_last: bool,
     /// Whether the cell comes from a peer's full copy, so that this replica may have seen it before.
     is_join: bool,
@@ -56,7 +58,8 @@ impl WritePath<'_> {
     /// Merges the cells of a write that this replica has not seen.
     #[inline]
     pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
-        // A fold may have dropped the write's origin from the vector, so ask the fold first.
+        // If a fold has dropped the write's origin from the vector, only the fold knows whether the write is old. If it
+        // is new, this call puts the origin back into the vector.
         if self.state.is_folded_or_reopens(&write) {
             Merge::Known
         } else {
@@ -74,6 +77,7 @@ impl WritePath<'_> {
         output: &mut Output,
     ) -> Merge {
         let dots = write.dot()..=write.last_dot();
+        // Add the dots of the earlier writes that this one replaces (see `CellDetails::covers`).
         self.state.hold_covered(&write);
         let Write { stamp, seq: first_seq, cells, covers, apart } = write;
         let (mut has_new_cell, mut all_won) = (false, true);
@@ -94,7 +98,8 @@ impl WritePath<'_> {
                 continue;
             }
             has_new_cell = true;
-            // A filler only uses up a dot. It is never stored, so it is journaled like a cell that has lost.
+            // A *filler* is a tombstone whose only purpose is to use up a dot. It is never stored, so it is journaled
+            // like a cell that has lost.
             if role::is_filler(&cell) {
                 if self.state.has_journal() {
                     output.append.lost(stamp, dot.seq, covers, &cell.key, &cell.field, &cell.seen);
@@ -107,7 +112,8 @@ impl WritePath<'_> {
         }
         output.append.end_unit();
         drop(atomic_write);
-        // Tell the deltas that are being sent which cells this write has overwritten.
+        // A delta that is being sent may still have to send cells that this write has overwritten. Tell it to send this
+        // write instead.
         self.gossip.on_displaced(self.state, dots);
         match (has_new_cell, all_won) {
             (true, true) => Merge::Applied,
@@ -131,6 +137,7 @@ impl WritePath<'_> {
             let existed = self.state.store().reader().has_stored_value(&key);
             (change, existed)
         });
+        // Notify the clients that are blocked on this key, and list it for watches.
         self.waiters.record_write(&key);
         self.state.touch(&key);
         let reserved_content = key.is_reserved().then(|| content.clone());
@@ -161,9 +168,10 @@ impl WritePath<'_> {
                 }
             }
             Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
-                // The winner's causal context may appear to include a new element that its writer had never seen. If
-                // the winner is this replica's own write of the whole key, the two were still concurrent, because the
-                // element has only just arrived.
+                // The store may have missed a conflict. A causal context lists only the last dot of each origin. If an
+                // origin's dot 6 arrived here before its dot 5, a write made in between appears to have seen both. So
+                // if the loser is a new element, and the winner is this replica's own write of the whole key, report a
+                // conflict anyway: this replica wrote before the element arrived.
                 let store = Some(self.state.store()).filter(|_| is_new_value);
                 let own_whole_key_write = || store?.own_replacement(&key, &field, stamp);
                 if let Some(winner) = concurrent_with.or_else(own_whole_key_write) {
@@ -175,9 +183,9 @@ impl WritePath<'_> {
         has_won
     }
 
-    /// Passes a winning cell of a reserved key to its component: a member's expiry watermarks to `expiry`, and other
-    /// cells to the roster, which ignores those that are not roster entries. The store itself applies the cells that
-    /// record a flush.
+    /// Passes a winning cell of a reserved key to its component. A member's *claim*, the time up to which it treats
+    /// TTLs as expired, goes to `expiry`. The *marks* that record a flush need nothing here, because the store applies
+    /// them. Other cells go to the roster, which ignores those that are not roster entries.
     fn apply_reserved(&mut self, key: &Key, field: &Field, stamp: Stamp, content: &Content) {
         if is_claims_key(key) {
             self.expiry.on_claim(self.state, content);
@@ -197,17 +205,19 @@ impl WritePath<'_> {
         output: &mut Output,
     ) {
         for loser in lost {
-            // A writer that had seen a tombstone and collected it can no longer list it in the write's causal context.
-            // That looks like a conflict, but is none.
+            // Suppose that node A collects a key's tombstone and then writes the key again. The write's causal context
+            // cannot list the tombstone any more. If the tombstone still exists here, the store reports that A had not
+            // seen it, but there was no conflict.
             let was_seen =
                 loser.is_deletion && self.collection.had_collected(self.state, dot, loser.dot);
             if !was_seen {
                 let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
                 self.state.record_conflict(key.clone(), field.clone(), high, low, output);
             }
-            // `had_collected` can miss such a case at a replica that gets the write late, as after an absence. If a
-            // peer already had both the write and the delete, it was in a better position to tell, so keep no conflict
-            // record here either.
+            // `had_collected` can fail to recognize that case at a replica that gets the write late, as after an
+            // absence. If a peer already had both the write and the delete when its link opened, that peer was in a
+            // better position to judge. So in that case too, remove the store's record that the delete has lost a
+            // conflict.
             if was_seen || (loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot)) {
                 self.state.store_mut().withdraw_loss(loser.dot);
             }
@@ -282,8 +292,9 @@ impl WritePath<'_> {
         self.merge(entry, output);
     }
 
-    /// Before a delta's `writes` are merged, collects the tombstones that would supersede them and that the sender has
-    /// collected already. Returns whether that added any dots to the horizon.
+    /// Prepares for merging a delta's `writes`. If the sender has the dot of a tombstone, and still sends a cell that
+    /// the tombstone would beat, it must have collected that tombstone. The cell has survived there and must survive
+    /// here too, so this collects the tombstone first. Returns whether that added any dots to the horizon.
     pub(crate) fn forget_deletes(
         &mut self,
         peer: NodeId,
@@ -301,7 +312,7 @@ impl WritePath<'_> {
         self.state.forget_deletes(writes, peer_vector, output)
     }
 
-    /// Merges a peer's push, and relays it to the range of nodes in `relay`.
+    /// Merges a peer's push. If `relay` names a range of node ids, also passes the push on to those nodes.
     pub(crate) fn receive_push(
         &mut self,
         now: Time,
@@ -311,8 +322,9 @@ impl WritePath<'_> {
         is_strong_mode: bool,
         output: &mut Output,
     ) {
+        // Drop the writes that would leave too many gaps in the vector. Rounds deliver them later.
         self.gossip.drop_fragmenting_writes(self.state, &mut writes);
-        // The span shrinks with every hop, so a write cannot circulate.
+        // The range of nodes shrinks with every hop, so a write cannot circulate.
         let relayed = relay.map(|span| (span, writes.clone()));
         let may_forward = relay.is_none() && !is_strong_mode;
         let Some(merged) = self.receive(peer, Carrier::Push, writes, may_forward, output) else {
@@ -347,8 +359,9 @@ impl TentativeRecord {
             Merged::Won { .. } => {}
             Merged::Ended { .. } => {
                 append.roll_back(start);
-                // The marker of an expiry has turned the cell into a tombstone. That marker may be collected before the
-                // journal is replayed, so journal the tombstone and not the value.
+                // The key had expired, and the marker that records its expiry has turned the cell into a tombstone.
+                // That marker may be collected before the journal is replayed, and the value would then come back. So
+                // journal the tombstone and not the value.
                 let (key, field) = (key.clone(), field.clone());
                 let cell = CellWrite { key, field, content: Content::Tombstone, seen };
                 append.cell(stamp, dot.seq, covers, &cell);

@@ -33,7 +33,8 @@ pub(crate) struct WritePath<'a> {
     pub(crate) gossip: &'a mut Gossip,
     pub(crate) roster: &'a mut Roster,
     pub(crate) expiry: &'a mut Expiry,
-    /// Tombstone collection, which knows whether a writer had seen a tombstone that it no longer lists.
+    /// Tombstone collection. A writer that has collected a tombstone cannot list it as seen, which looks like a
+    /// conflict. `merge` asks this component whether that has happened.
     pub(crate) collection: &'a Collection,
     /// The clients of blocking commands, whom a write may wake.
     pub(crate) waiters: &'a mut Waiters,
@@ -130,8 +131,8 @@ impl WritePath<'_> {
         ))
     }
 
-    /// Advances the counters, pushes the write to the peers if `is_pushed` is set, and merges it here. Rounds deliver a
-    /// write that is not pushed. Returns the write's stamp and its last dot.
+    /// Uses up the write's Lamport counter and dots, pushes the write to the peers if `is_pushed` is set, and merges it
+    /// here. Rounds deliver a write that is not pushed. Returns the write's stamp and its last dot.
     fn commit(
         &mut self,
         now: Time,

@@ -12,8 +12,9 @@ use crate::protocol::wire::outcome::Failure;
 impl WritePath<'_> {
     /// Restores the backed-up cells of one key that this replica lacks, and adds them to `counts`.
     ///
-    /// All cells are compared with the store before any is written. A rewritten whole-key cell has a new stamp, so in a
-    /// later comparison it would outrank fields that were newer than it in the backup.
+    /// All cells are compared with the store before any is written. Say that the backup has a string, and a TTL that
+    /// was set later. The restored string gets a new, higher stamp. If the TTL's cell were compared after that write,
+    /// it would seem older than the string, and be skipped.
     pub(crate) fn restore_key(
         &mut self,
         now: Time,
@@ -50,6 +51,7 @@ impl WritePath<'_> {
         let Some(greatest) = cells.iter().map(|kept| kept.stamp).max() else { return Ok(0) };
         let key = cells.first().map(|kept| kept.cell.key.clone()).unwrap_or_else(|| "".into());
         let (theirs, ours) = (greatest.lamport.0, self.state.lamport().0);
+        // Refuse a Lamport counter in the backup (`theirs`) that is implausibly far ahead of this node's.
         if self.state.is_runaway(greatest.lamport) {
             return Err(RestoreRefused::Runaway { key, theirs, ours });
         }
