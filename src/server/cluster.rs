@@ -176,7 +176,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the instant from which `peer` has held the write `dot` and all earlier ones of its origin. Waits up to
+    /// Returns the instant at which `peer` had received the write `dot` and all earlier ones of its origin. Waits up to
     /// `within` if it lacks them. A partitioned cluster needs the write's `shard`.
     pub(crate) async fn arrival(
         &self,

@@ -92,8 +92,8 @@ impl Node {
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         let (key, now) = (key.as_ref(), wall());
         let replica = self.replicas().of_key(key)?;
-        // Ignore the limit on the read's work, which would make a large value be read under the shard's lock. A
-        // listener's callback may call this, and already runs under that lock.
+        // `read` also passes a limit on the work to do without the shard's lock. Ignore it, because exceeding it would
+        // take that lock for a large value, and a listener's callback may call this while it already has the lock.
         replica.read(key, |reader, _| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))
     }
 
@@ -104,6 +104,7 @@ impl Node {
     #[inline]
     pub fn read<T>(&self, mut read: impl FnMut(&Reader) -> T) -> T {
         let home = self.home();
+        // Try without the lock first. `undivided` returns `None` if a write of several cells overlapped with the read.
         home.reader.undivided(&mut read).unwrap_or_else(|| {
             let _guard = home.lock();
             read(&home.reader)

@@ -102,7 +102,8 @@ impl Node {
     /// As [`Node::start`].
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
-        // Complete the configuration. A data directory that remembers members' addresses expects peers too.
+        // Complete the configuration. If the data directory has stored members' addresses, the node expects peers even
+        // if `config` does not say so.
         let clock_zero = options.epoch.unwrap_or_else(Instant::now);
         let consistency = options.consistency.unwrap_or(config.consistency);
         let stored = config.storage.as_ref().and_then(|it| ClusterRecord::read(&it.directory));
@@ -129,6 +130,7 @@ impl Node {
         let host = Arc::new(host.map_err(StartError::Random)?);
         let mut output = Output::default();
         shard.launch(host.now(), launch, &mut output);
+        // `Guarded` is the state behind a replica's lock. Only the data shards of a partitioned cluster set `placed`.
         let home = Guarded { shard, output, placed: None };
         let sampler = Sampler::new(!options.skips_sampling);
         let replicas = Arc::new(Replicas::new(host, home, durable, sampler));
@@ -143,8 +145,8 @@ impl Node {
                     (Arc::new(Unpartitioned(Arc::clone(&replicas))), Arc::new(single), None)
                 }
                 Some(layout) => {
-                    // The mode that this node asks of the data shards. Eventual mode in `NodeConfig` may be just the
-                    // default, so it counts as a request only if `options` has it.
+                    // `flag` is the mode that this node requests for the data shards, like `--consistency`. Eventual
+                    // mode in `NodeConfig` may be just the default, so it counts as a request only if `options` has it.
                     let flag = options
                         .consistency
                         .or(Some(consistency).filter(|mode| *mode == Mode::Strong));
@@ -197,6 +199,8 @@ impl Node {
         task::spawn_blocking(move || {
             node.0.cluster_file.close();
             node.admin().conflict_file.close();
+            // Journal a clean shutdown of each data shard (`placed`), and then of the home shard, which closes the
+            // journal.
             node.replicas().placed().iter().for_each(|replica| replica.record_end());
             node.home().end();
         })
@@ -276,8 +280,8 @@ impl Parts {
             outage: Default::default(),
         });
         let cluster_file = Arc::new(ClusterFile::new(home, directory, stored.clone()));
-        // A `compare --attach` session that a stop interrupted has left a marker key. Read it before the links open, or
-        // a peer's cleanup could delete it first.
+        // If the node was stopped during a `compare --attach` session, its store still has a key that marks the
+        // session. Read that key before the links open, or a peer's cleanup could delete it first.
         let probes = Probes::resume(&admin);
         let redis = Redis::new(&admin);
         Arc::new(Self { admin, evictor, cluster_file, redis, leases: Leases::default(), probes })

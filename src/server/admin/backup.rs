@@ -9,8 +9,9 @@
 //! [`crate::protocol::restore`]. [`make_directory`] creates a data directory that keeps the stamps and dots, under a
 //! new node identity.
 //!
-//! In a partitioned cluster `collect` reads all shards, `distribute` writes them, and `transfer` serves their requests
-//! at each replica. Such a backup has only user keys and no version vector, so it cannot become a data directory.
+//! In a partitioned cluster, the submodule `collect` reads all shards for a backup, and `distribute` writes to them for
+//! a restore. Each replica answers the requests of those two in `transfer`. Such a backup has only user keys and no
+//! version vector, so it cannot become a data directory.
 
 mod collect;
 pub(super) mod distribute;
@@ -361,8 +362,8 @@ impl Backup {
     /// Like [`Self::next_bytes`], without blocking and with the reason for an early end.
     pub(crate) async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, BackupAborted> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
-        // `Head` is the successor of `Beginning`. After any other step, `self.next` is overwritten at the end of this
-        // function. A collector tracks its own position, so with a collector only `Beginning` matters.
+        // `Next::Head` is left in `self.next` because it follows `Beginning`. In the other cases, the end of this
+        // function overwrites it. A collector tracks its own position, so with a collector only `Beginning` matters.
         let slice = match (std::mem::replace(&mut self.next, Next::Head), &mut self.collector) {
             (Next::Beginning(bytes), _) => {
                 self.writer = Some(writer);
@@ -382,8 +383,8 @@ impl Backup {
         Ok(Some(bytes))
     }
 
-    /// Copies the version vector. Also notes how often the node has resynced, so that `cells_slice` can detect a later
-    /// resync, which would invalidate that vector.
+    /// Copies the version vector. Also notes how often the node has resynced (`rebuilds`), so that `cells_slice` can
+    /// detect a later resync, which would invalidate that vector.
     fn head_slice(&mut self) -> Slice {
         let (guard, mut append) = (self.admin.replicas.home.lock(), Append::default());
         guard.shard().export_head(&mut append);
@@ -518,9 +519,9 @@ pub(crate) fn each_piece<E: From<MakeError>>(
 /// The directory is built under a temporary name beside `path`, so it appears complete or not at all.
 ///
 /// The cells keep their stamps and dots. A node on this directory starts a new generation, so members of the backed-up
-/// cluster cannot overwrite its data. The exception is a cluster that has been in eventual mode ever since the backup:
-/// the node joins that like a peer that was away. To put data back into a cluster that still runs, restore into one of
-/// its nodes.
+/// cluster cannot overwrite its data. The exception is a cluster that has been in eventual mode ever since the backup.
+/// If the node meets such a cluster, it merges with it like a member that was away. To put data back into a cluster
+/// that still runs, restore into one of its nodes.
 ///
 /// # Errors
 /// If the directory exists and is not empty, the backup is damaged or incomplete, or a disk write fails. A backup of a

@@ -1,8 +1,8 @@
 //! Maintains a node's conflict records: resolves their writers' names, and logs, saves and serves them.
 //!
-//! A record describes two concurrent writes to one key, with the value that lost. A value that lost to a delete, or
-//! that a value of another type hides, may soon be visible again. Its record is therefore first *pending*, and is
-//! checked again after a second.
+//! A record describes two concurrent writes to one key, with the value that lost. Some losses are only temporary: a
+//! value that lost to a delete, or that a value of another type hides, may soon be visible again. Its record therefore
+//! starts as *pending*, and is kept only if the value is still invisible a second later.
 //!
 //! All of that runs once a second or on request, off the write path. `conflicts.blob` is advisory: a node that cannot
 //! read it starts without records.
@@ -36,7 +36,8 @@ const BLOB_BYTES_MAX: usize = 2 * BYTES_MAX;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after a save grows with the file, so that steady conflicts cause at most this rate of disk writes. The
-/// pause is capped, because an expired value must leave the disk within a minute.
+/// pause is capped, because records contain values, and a value whose TTL has passed must leave the disk within a
+/// minute.
 const SAVED_BYTES_PER_SECOND: u64 = 10_000;
 const SAVE_PAUSE_MAX: Duration = Duration::from_secs(55);
 
@@ -148,7 +149,7 @@ fn save_pause(bytes: usize) -> Duration {
 
 fn read_file(directory: &Directory) -> Result<Option<Saved>, String> {
     let bytes = directory.read_blob_up_to(BLOB, BLOB_BYTES_MAX).map_err(|error| match error {
-        // The usual advice is about the whole directory, which is not affected.
+        // This error's usual text advises on a damaged data directory, but only this one file is affected.
         StorageError::Damaged { path, .. } => {
             format!("{} is damaged, and is replaced", path.display())
         }

@@ -35,15 +35,18 @@ impl From<Diagnosis> for DiagnosisStatus {
     }
 }
 
-/// Computes the current diagnosis, and stores it for `explain` if an operator has to act. Takes the locks of the
-/// replicas, one at a time.
+/// Computes the current diagnosis. Takes the locks of the replicas, one at a time.
+///
+/// Also updates the text that `explain` puts into errors: the diagnosis if an operator has to act, and otherwise none.
+/// While the network thread is stalled, that text is left as it was.
 pub(crate) fn of(admin: &Admin) -> Diagnosis {
-    // A stalled network thread explains everything else.
+    // If the network thread is stalled, any other problem is likely to be a consequence of that.
     if let Some(time) = stalled_for() {
         return Diagnosis::stalled(time);
     }
     let (home, overview) = (&admin.replicas.home, admin.procedures.overview());
     let mut diagnoser = Diagnoser::new(home.lock().shard(), overview.as_ref(), admin.host.now());
+    // Add the data shards of a partitioned cluster (`is_placed`). An unpartitioned node has only `home`.
     for replica in admin.requests.router.serving().iter().filter(|it| it.is_placed) {
         diagnoser.add_replica(replica.lock().shard());
     }
@@ -70,7 +73,7 @@ pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
 }
 
 /// Computes the diagnosis every second and logs it when it changes, until the node closes. Also tells key watches of an
-/// outage or a step of the wall clock, which no write would announce.
+/// outage or a jump of the wall clock, which no write would announce.
 pub(crate) async fn log_changes(admin: Weak<Admin>) {
     let (mut last_logged, mut clock_reading) = (None, (Instant::now(), wall()));
     loop {

@@ -16,7 +16,7 @@ use crate::protocol::id::NodeId;
 use crate::server::replica::Replica;
 use crate::text::counted;
 
-/// How long a stopping node waits while no data is moving: three rounds at the default interval.
+/// How long a stopping node waits while no data is moving: three gossip rounds at the default interval.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
 /// Sending this many bytes to one peer within [`IDLE_TIME`] counts as a transfer, and not just as heartbeats.
@@ -28,13 +28,14 @@ const VOTER_CHANGE_TIME: Duration = Duration::from_secs(10);
 /// How often a stopping voter checks whether that change has ended.
 const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// How long peers get to confirm, on top of two round trips, before a stopping node checks its links again.
+/// How long a stopping node waits, on top of two round trips, for peers to confirm that they have its writes. It then
+/// checks whether data is still moving, and asks again.
 const CONFIRM_TIME: Duration = Duration::from_millis(250);
 
 /// The result of handing over a stopping replica's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Handover {
-    /// Each of the replica's writes is held by some peer.
+    /// For each of the replica's writes, some peer has confirmed that it has a copy.
     Confirmed,
     /// The peers have not confirmed all writes. The most complete peer may lack this many.
     Unconfirmed(u64),
@@ -42,7 +43,10 @@ pub(super) enum Handover {
     Alone,
 }
 
-/// Drains the home replica. An in-memory replica also hands its vote over if it is one of fewer than three voters.
+/// Prepares the home replica for the stop: waits for peers to copy its writes, and announces the stop.
+///
+/// A replica without a data directory cannot return with its vote. If the other voters would have no quorum without it,
+/// it therefore also leaves the cluster, which passes the vote on.
 pub(super) async fn drain_home(members: &Members, deadline: Instant) -> Handover {
     let home = &members.home;
     let handover = await_copy(home, deadline).await;
@@ -62,7 +66,7 @@ pub(super) async fn drain_home(members: &Members, deadline: Instant) -> Handover
     handover
 }
 
-/// Logs the data that only this node may hold, given the handover of each of its data replicas.
+/// Logs how much data may exist only at this node, given the handover of each of its data replicas.
 pub(super) fn log_unconfirmed(home: &Replica, handovers: &[(Arc<Replica>, Handover)]) {
     let (mut unconfirmed_keys, mut unconfirmed_writes, mut orphans) = (0, 0, 0);
     for (replica, handover) in handovers {
@@ -102,10 +106,11 @@ pub(super) fn leave_timeout(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).min(IDLE_TIME)
 }
 
-/// Announces a clean stop, after which the peers leave this node out of their majorities. Does so only once peers have
-/// confirmed all of this replica's writes.
+/// Announces a clean stop, after which the peers no longer count this node when they need a majority of the members.
+/// Announces nothing unless peers have confirmed all of this replica's writes.
 pub(super) async fn announce_stop(replica: &Replica) {
-    // The first pass waits for a copy of the data, and the second for a copy of the announcement.
+    // The announcement is itself a write, to the roster. So the first pass waits until peers have the data and then
+    // announces, and the second waits until they have the announcement.
     for is_announced in [false, true] {
         let (vector, has_peer) = {
             let guard = replica.lock();
@@ -119,23 +124,24 @@ pub(super) async fn announce_stop(replica: &Replica) {
     }
 }
 
-/// Waits until each of this replica's writes is held by some peer. Gives up at `deadline`, or when no data has moved
+/// Waits until each of this replica's writes has a copy at some peer. Gives up at `deadline`, or when no data has moved
 /// for `IDLE_TIME`.
 pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover {
     let (vector, has_open_link) = {
         let guard = replica.lock();
         (guard.shard().vector().clone(), guard.shard().startup_view().has_open_link)
     };
-    // Data can move only after a link's handshake. A node with a data directory loses nothing by stopping, so it does
-    // not wait for a handshake.
+    // Data can move only over a link that has completed its handshake (`has_open_link`). An in-memory node waits for
+    // one, because it would lose its data. A node with a data directory loses nothing, so it does not.
     let may_wait = has_open_link || replica.durable.is_none();
     let mut give_up_at = Instant::now() + if may_wait { IDLE_TIME } else { Duration::ZERO };
     let (mut handover, mut sent_before) = (Handover::Alone, bytes_sent(replica));
     let mut has_logged = false;
     while let Some(writes) = least_lag(replica) {
         handover = Handover::Unconfirmed(writes);
-        // Counting the deltas being sent is not enough to see whether data is moving. A delta ends when its last chunk
-        // is queued, which on a slow link is long before it arrives. So watch the links' byte counts too.
+        // Extend the wait while data is moving. The shard's count of outgoing deltas does not show that reliably: it
+        // drops when a delta's last chunk is queued, which on a slow link is long before the chunk arrives. So watch
+        // the links' byte counts too.
         let sent_now = bytes_sent(replica);
         let is_transferring = sent_now.iter().any(|(peer, bytes)| {
             bytes.saturating_sub(sent_before.get(peer).copied().unwrap_or(0)) >= TRANSFER_BYTES_MIN
@@ -169,8 +175,9 @@ fn least_lag(replica: &Replica) -> Option<u64> {
     guard.shard().peers().map(|peer| guard.shard().lag_max(peer)).min()
 }
 
-/// Whether this node is one of fewer than three voters, and a peer is there to take its vote. A majority is then all of
-/// the voters, so there would be no quorum without this node. This does not consider voters that are down.
+/// Whether this node should pass its vote on before it stops for good: it is one of only one or two voters, and a peer
+/// is linked that could take the vote. With so few voters a majority needs all of them. Three or more voters may need
+/// this node too if some are down, but that is not considered here.
 pub(super) fn is_needed_for_quorum(replica: &Replica) -> bool {
     let guard = replica.lock();
     let shard = guard.shard();

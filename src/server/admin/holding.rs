@@ -22,6 +22,7 @@ pub(crate) fn of(admin: &Admin) -> Vec<Holding> {
         let mut waiting = serving.iter().filter(|it| it.state().wait() == Some(reason)).peekable();
         // No entry unless some replica waits for this reason.
         waiting.peek()?;
+        // `is_placed` means a data shard of a partitioned cluster.
         let partitioned = waiting.filter(|replica| replica.is_placed);
         let shards: Vec<_> = partitioned.map(|replica| u64::from(replica.id.0)).collect();
         let prefix = match shards[..] {

@@ -275,7 +275,8 @@ impl Members {
         Ok(())
     }
 
-    /// Writes into the roster that a member is retired, in either mode: the roster does not go through the log.
+    /// Writes into the roster that a member is retired. This works the same in both modes, because the roster does not
+    /// go through the log.
     pub(crate) fn retire_id(&self, node: NodeId) -> Reply {
         if self.home.takes_writes() {
             self.home.lock().request(Request::Retire { node })
@@ -284,7 +285,8 @@ impl Members {
         }
     }
 
-    /// Removes this node from the roster if it is an in-memory non-voter, because it would return under a new id.
+    /// At a shutdown, removes this node from the roster if it is a non-voter without a data directory. Such a node
+    /// restarts under a new id, so its old entry would never be used again.
     ///
     /// The roster entry goes out with the pushes that are flushed when the node closes. Nothing waits for a
     /// confirmation.
@@ -307,12 +309,14 @@ impl Members {
         if !absent_voters.is_empty() {
             return Err(LeaveError::Needed { missed: absent_voters });
         }
-        // Wait twice for a copy: of this node's writes before it leaves the roster, and then of the roster entry.
+        // Wait twice until a peer confirms a copy: first of this node's writes, before it leaves the roster, and then
+        // of the roster entry that says that it has left.
         for announces_leave in [false, true] {
             if announces_leave {
                 self.home.lock().request(Request::Leave);
             }
-            // The whole vector counts: also this node's earlier origins, and others' writes that only this node holds.
+            // Use the whole vector, because this node may have the only copy of writes of its earlier origins, or of
+            // other nodes.
             let vector = self.home.lock().shard().vector().clone();
             if !self.home.is_copied(&vector, || deadline).await {
                 return Err(LeaveError::NotCovered { within });

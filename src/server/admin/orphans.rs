@@ -1,5 +1,5 @@
 //! Lists and dismisses orphans, for `quorumor orphans`. An orphan is a write that this node made while it was away, and
-//! set aside on its return because it could not merge. `apply` writes orphans again.
+//! set aside on its return because it could not merge. The module `apply` writes orphans back to the cluster.
 
 pub(crate) mod apply;
 

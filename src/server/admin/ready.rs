@@ -3,10 +3,11 @@
 //! The check has three stages. Each can decide, or return `Undecided` and leave the answer to the next.
 //!
 //! 1. Nothing waits for an operator.
-//! 2. The node's start-up has ended. This stage differs between the layouts.
+//! 2. The node's start-up has ended. This stage differs between nodes with and without `--shards`.
 //! 3. Each serving replica can answer. In strong mode that takes a linearizable read.
 //!
-//! `protocol::lifecycle::startup` evaluates the start-up of one replica, and `protocol::cluster::readiness` the rest.
+//! `protocol::lifecycle::startup` decides whether one replica's start-up has ended. `protocol::cluster::readiness` has
+//! the rules for a partitioned node, and for stage 3.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,12 +36,13 @@ const QUORUM_READ_TIME: Duration = Duration::from_secs(2);
 /// How often [`halted`] polls. A halted node already refuses requests, so this can be slow.
 const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long after its start a node is unready if it has not synced with any peer. The wait is short, because no peer
-/// may be up.
+/// How long after its start a node is unready if it has not synced with any peer. The wait is short, because all its
+/// peers may be down.
 const FIRST_SYNC_SECONDS_MAX: f64 = 2.0;
 
 /// Whether a missing quorum is all that keeps this node from being ready: it has linked with its peers, and has all the
-/// data that it can get. It may then stay unready until another node starts.
+/// data that it can get. Waiting longer may not help such a node, because it can stay unready until another node
+/// starts.
 #[cfg(feature = "cli")]
 pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
     use crate::protocol::diagnosis::Service;
@@ -79,8 +81,8 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
 
 /// Checks the start-up of a node without `--shards`.
 ///
-/// A node that only waits for more nodes to start counts as ready. A rolling start launches the next node only once
-/// this one is ready, so each would otherwise wait for the other.
+/// A node of a new cluster that only waits for more members (`waits_to_begin`) counts as ready. A rolling start
+/// launches the next node only once this one is ready. If this one were unready until then, neither would ever proceed.
 pub(super) fn check_unpartitioned_startup(admin: &Admin) -> Readiness {
     let home = &admin.replicas.home;
     let starting = || Some(home.lock().shard().unready(home.host.now())?.to_string());
@@ -120,7 +122,8 @@ impl Status {
 }
 
 impl Partitioned {
-    /// Checks the node's readiness, apart from whether its replicas can answer.
+    /// Runs stage 2 for a node with `--shards`. The checks of `pending_startup_step` are not repeated once the node has
+    /// passed them with a quorum.
     pub(super) async fn readiness(&self) -> Readiness {
         let overview = self.partition.overview();
         if let Some(why) = self.replicas.home.refuses_growth() {
@@ -132,14 +135,17 @@ impl Partitioned {
             if let Some(why) = self.pending_startup_step(&overview).await {
                 return Readiness::Unready(format!("starting: {why}"));
             }
-            // Without a quorum some start-up checks are skipped, so they must run again later.
+            // If the control shard has no quorum, some start-up checks may have been skipped, so they must run again
+            // later.
             self.has_been_ready.store(overview.has_quorum, Ordering::Relaxed);
         }
         readiness
     }
 
-    /// Describes the start-up step that is still pending, if any. Checks this node's replicas, then the cluster, and
-    /// last the voters, which needs a report from every node.
+    /// Describes the start-up step that is still pending, if any. It checks, in this order:
+    /// 1. that this node's serving replicas have finished their own start-up;
+    /// 2. that the node waits neither for its vote in the control shard nor for a change of the placement table;
+    /// 3. that no replica in the cluster still waits to become a voter. This needs a report from every node.
     async fn pending_startup_step(&self, overview: &Overview) -> Option<String> {
         let starting = |replica: &Arc<Replica>| {
             readiness::replica_starting(overview, replica.lock().shard(), self.host.now())
@@ -165,11 +171,13 @@ async fn why_not_serving(replica: Arc<Replica>) -> Option<String> {
         Readiness::Unready(why) => why,
         Readiness::Undecided => try_quorum_read(&replica).await?,
     };
+    // `is_placed`: the replica is a data shard of a partitioned cluster, so say which shard it is.
     Some(if replica.is_placed { format!("shard {}: {why}", replica.id.0) } else { why })
 }
 
 /// Tries a linearizable read at this replica, and returns why it failed.
 async fn try_quorum_read(replica: &Replica) -> Option<String> {
+    // The read is an `EXISTS` without keys.
     match timeout(QUORUM_READ_TIME, replica.execute(Operation::Keys(Keys::Exists(Vec::new()))))
         .await
     {
@@ -192,7 +200,8 @@ pub(crate) async fn halted(replicas: &Replicas) -> String {
     }
 }
 
-/// Whether a shard in strong mode is unavailable because too few voters are up to remove a departed one.
+/// Whether a shard in strong mode is stuck with a departed member as a voter, because too few of the other voters are
+/// up to remove it.
 pub(crate) fn is_blocked_by_departed_voter(admin: &Admin) -> bool {
     admin.requests.router.serving().iter().chain([&admin.replicas.home]).any(|replica| {
         let guard = replica.lock();
@@ -218,11 +227,12 @@ fn operator_problem(home: &Replica) -> Option<String> {
     } else if is_empty_and_alone && has_refused_link {
         Some("is empty, and a peer has another version or secret: see the log".to_owned())
     } else if shard.is_superseded() || is_empty_and_alone {
-        // A node that a recovery has left behind (*superseded*) always has this warning. An empty, lone node has it if
-        // its peers are of another generation, and otherwise has no problem.
+        // `is_superseded`: the cluster went through a quorum-loss recovery without this node. Such a node always has a
+        // warning. An empty node without other members has one only if its peers are of another generation.
         shard.generation_warning()
     } else {
-        // `--consistency` (the *flag*) asks for a switch that cannot happen without the operator.
+        // The flag is `--consistency`. If it asks for strong mode and absent members keep that switch from starting,
+        // the node makes clients wait until the operator acts.
         let what = shard.flag_waits_for().filter(|_| shard.is_flag_blocked())?;
         Some(format!("waits for {what}"))
     }

@@ -299,6 +299,7 @@ impl Security {
 pub(crate) fn of(admin: &Admin) -> Status {
     let mut status = status_without_data(admin);
     let (mut digest, mut fingerprint) = (DigestHash::default(), Fingerprint::default());
+    // `count` calls the closure for each data replica, and returns the sum of the shards' counters.
     let counters = admin.replicas.count(|shard| {
         let (shard_digest, shard_fingerprint) = shard.summary();
         (digest, fingerprint) = (digest.plus(shard_digest), fingerprint.plus(shard_fingerprint));
@@ -326,6 +327,7 @@ fn status_without_data(admin: &Admin) -> Status {
     let shard = guard.shard();
     let expects_peers = !config.peers.is_empty()
         || shard.members().any(|(node, member)| node != host.id && member.state == State::Active);
+    // A round completes either by finding no difference, or by delivering a whole delta (`deltas_filled`).
     let completed_rounds = shard.counters().rounds_equal + shard.counters().deltas_filled;
     Status {
         version: env!("CARGO_PKG_VERSION"),

@@ -18,8 +18,8 @@ use crate::task;
 /// The most timeline entries that one request returns, from all members together.
 const NOTES_MAX: usize = 18_000;
 
-/// How long a timeline request waits for a member, on top of two round trips. It is short, because the other members'
-/// timelines are returned only after this wait.
+/// How long a timeline request waits for a member, on top of two round trips. It is short, because one silent member
+/// delays the timelines of all others by this long.
 const TIMELINE_WAIT: Duration = Duration::from_millis(500);
 
 impl Cluster {

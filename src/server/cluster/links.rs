@@ -1,8 +1,10 @@
 //! Injects faults on the links between members.
 //!
-//! A fault is set at only one end of its link, which enforces it in both directions. The *observer* is the node through
-//! which the handle reaches the cluster. On the observer's own links, the enforcing end is always the observer, so that
-//! it can undo its own isolation and reach the others again.
+//! A fault is set at only one end of its link, which enforces it in both directions.
+//!
+//! Unless all members run in this process, a `Cluster` reaches them over the links of one node, the *observer*. A fault
+//! on one of those links is always enforced by the observer. If the other end enforced a cut, the observer could not
+//! reach it to undo that.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -28,7 +28,7 @@ use crate::system;
 /// How long a node that starts in strong mode looks for peers by mDNS before it begins alone.
 const DISCOVERY_TIME: Duration = Duration::from_secs(3);
 
-/// How long a starting node holds requests while it looks for peers by mDNS, because their cluster may be in strong
+/// How long a starting node delays requests while it looks for peers by mDNS, because their cluster may be in strong
 /// mode. It must exceed one second, because an mDNS responder answers at most once a second.
 const DISCOVERY_HOLD_TIME: Duration = Duration::from_secs(2);
 
@@ -114,7 +114,8 @@ pub(crate) fn shard_config(
         (false, true) => Some(DISCOVERY_TIME),
         (false, false) => Some(Duration::ZERO),
     };
-    // How long it holds requests after its start, in case a peer reports that the cluster is in strong mode.
+    // The start-up wait: how long the node delays requests after its start, in case a peer reports that the cluster is
+    // in strong mode.
     shard.hesitates =
         if config.discovery { Some(DISCOVERY_HOLD_TIME) } else { has_peers.then_some(HESITATION) };
     shard.voters = config.voters;

@@ -2,13 +2,15 @@
 //! that it gets events from.
 //!
 //! Replicas fill the queues while they hold their shard's lock, and so must not wait for a reader. Instead a full queue
-//! drops changes and reports `Event::Lost`. A *mirror* is a watch that follows current values rather than single
-//! changes. Its queue holds only keys, each once, so a busy key cannot fill it.
+//! drops changes and reports `Event::Lost`.
 //!
-//! A mirror re-reads a whole collection after any change to it, which keeps the shard locked. To bound that cost, the
-//! mirror *pauses* after it has read a large key, in proportion to the time that the read took. During the pause its
-//! large keys are *deferred*, while small ones pass. The pause also grows with the number of paused mirrors, so all
-//! mirrors of a node together take no more time than one.
+//! A *mirror* is a watch that follows current values rather than single changes. Its queue lists only the changed keys,
+//! each once, so a busy key cannot fill it. The mirror takes a key from the queue and reads its whole value.
+//!
+//! That read keeps the shard locked, and a large collection that changes often would be read again and again. So after
+//! reading a large key, the mirror *pauses*: a read of 10 ms causes a pause of 640 ms. During the pause it still reads
+//! small keys, but *defers* large ones until the pause ends. If three other mirrors are paused too, the pause is four
+//! times as long, so all mirrors of a node together take no more time than one.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -30,10 +32,11 @@ use crate::server::rpc::watch::{Detail, Event, KeyChange, PIECE_BYTES, Query};
 
 /// The memory limit of one queue: about 100,000 small changes.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
-/// The memory limit of all queues together. If there are many, each gets an equal share of it.
+/// The memory limit of all queues together. If there are many, it is divided equally among them.
 const SHARED_BYTES_MAX: usize = 128 << 20;
 
-/// The most events in a queue with `Detail::Keys`. The public `Change::Lagged` documents this number.
+/// The most events in the queue of a watch that wants no values (`Detail::Keys`). The public `Change::Lagged` documents
+/// this number.
 const KEYS_MAX: usize = 1_024;
 
 /// Longer values are left out of a change, because they are copied under the shard's lock.
@@ -47,8 +50,8 @@ const KEY_OVERHEAD_BYTES: usize = 4 * size_of::<Key>();
 /// times more than reading it.
 const PAUSE_FACTOR: u32 = 64;
 
-/// A pause takes effect only once more than this much of it has accumulated. So a moderately large key is read at once,
-/// and need not wait for a timer or the next poll.
+/// Large keys are deferred only while more than this much of a pause remains. So an occasional read of a moderately
+/// large key defers nothing, and the next change need not wait for a timer or the next poll.
 const PAUSE_CREDIT: Duration = Duration::from_millis(100);
 
 /// The queues of a node. Their locks are taken after a shard's, never before.
@@ -64,7 +67,7 @@ pub(crate) struct ChangeQueue {
     wakeups: (Sender<()>, Receiver<()>),
 }
 
-/// The contents of a queue. A mirror uses the three sets of keys, and any other watch uses `events`.
+/// The contents of a queue. A mirror uses `keys`, `deferred` and `queued`, and any other watch uses `events`.
 #[derive(Default)]
 struct Unread {
     events: VecDeque<Event>,
@@ -79,8 +82,8 @@ struct Unread {
     bytes: usize,
     /// Whether changes after the queued ones were dropped.
     has_loss: bool,
-    /// The shard's wall clock when it last queued keys. The shard may have reported any key that expires by then as
-    /// expired.
+    /// The shard's wall clock when it last queued keys. A key may be queued because it had expired by then (see
+    /// `take_key`).
     expired_until: WallTime,
 }
 
@@ -194,9 +197,9 @@ impl ChangeQueue {
     /// Takes a mirror's oldest changed key, with the wall time at which to read it. Deferred keys come first once the
     /// pause is over.
     ///
-    /// The time is at least `expired_until`, because a shard's clock can be a little ahead of the system's. A key that
-    /// was queued because it expired could still look alive by the system's clock. The shard does not report an expiry
-    /// twice, so the mirror would then keep the key.
+    /// The time is at least `expired_until`, because a shard's clock can be a little ahead of the system's. Say that
+    /// the shard queues a key because it expired at 1000 ms, while the system's clock shows 998 ms. A read at 998 ms
+    /// would still find the key. The shard does not report an expiry twice, so the mirror would keep the key forever.
     pub(crate) fn take_key(&self, now: Instant) -> Option<(Key, WallTime)> {
         let mut unread = self.unread.lock();
         let deferred = unread.pause_left(now).is_zero().then(|| unread.deferred.pop_front());
@@ -206,7 +209,7 @@ impl ChangeQueue {
         Some((key, wall().max(unread.expired_until)))
     }
 
-    /// Requeues a large key if the mirror is paused. Returns whether it is paused.
+    /// If the mirror is paused, queues a large key again, to be read after the pause. Returns whether it is paused.
     pub(crate) fn defer(&self, key: &Key, now: Instant) -> bool {
         let mut unread = self.unread.lock();
         let is_paused = !unread.pause_left(now).is_zero();
@@ -257,7 +260,7 @@ impl Unread {
         }
     }
 
-    /// Queues an event for each change that `query` covers, until the queue is full.
+    /// Queues an event for each change to a key that `query` selects, until the queue is full.
     fn add_changes(&mut self, query: &Query, reader: &Reader, changes: &Changes, bytes_max: usize) {
         // The store shows the state after all of these changes, so only a key's last write can be given its value. The
         // changes are therefore scanned newest first, and then queued in their original order. An `expire` event only
@@ -300,7 +303,7 @@ mod tests {
     fn count_reads(mirrors: usize, cost: Duration) -> Vec<[u32; 2]> {
         let (all, began) = (ChangeQueues::default(), Instant::now());
         let add = || all.add(Query::new(b"", Detail::Mirror), Vec::new());
-        // An idle mirror must not take a share of the time.
+        // A mirror that reads nothing must not lengthen the others' pauses.
         let (_idle, mut queues) = (add(), Vec::from_iter((0..mirrors).map(|_| (add(), [0; 2]))));
         let keys = [&b"large"[..], b"small"].map(Key::from);
         for now in (0..4_000).map(|step| began + step * Duration::from_millis(50)) {
@@ -329,7 +332,7 @@ mod tests {
                 assert_eq!(small, 4_000);
             }
         }
-        // A cheap large key stays within `PAUSE_CREDIT`, and is never deferred.
+        // If reading the large key is cheap, the pause never exceeds `PAUSE_IGNORED`, so the key is never deferred.
         assert_eq!(count_reads(1, cost / 100), [[4_000; 2]]);
     }
 }

@@ -12,31 +12,32 @@ use crate::protocol::store::LossReport;
 use crate::protocol::time::WallTime;
 use crate::server::rpc::member::Version;
 
-/// The most bytes of pending records. Further records are kept at once, without a recheck.
+/// The most bytes of pending records. Beyond it, a new record is added to `records` at once, without a recheck.
 const PENDING_BYTES_MAX: usize = 1 << 20;
 
 /// A node's conflict records. Their lock is taken after a shard's, never before.
 #[derive(Default)]
 pub(crate) struct Conflicts {
     pub(crate) records: ConflictRecords,
-    /// The member names of the newest records' writers, by origin. A name is looked up as soon as its record is made.
-    /// Later it may be too late: a leaving replica may be deleted, with its roster, right after its writes have lost.
+    /// Maps the origins in the newest records to member names. A name is looked up in the roster as soon as its record
+    /// is made. Later may be too late: a leaving replica may be deleted, with its roster, right after its writes have
+    /// lost.
     writers: BTreeMap<Origin, Option<String>>,
-    /// The records that are not confirmed yet, each with whether this node must log it. They are about values that a
-    /// delete has just replaced, or that a value of another type has just hidden.
-    ///
-    /// `confirm_pending` rechecks them later, because such a value may return. For example, a set-up script deletes a
-    /// key and then writes the same value again. Or the rest of a delta makes the hidden type visible again.
+    /// The records that are not in `records` yet, because their losing value may become visible again. Each has a flag
+    /// that says whether this node must log it. `confirm_pending` rechecks them later. There are two cases:
+    /// - The value lost to a delete. A set-up script, for example, deletes a key and then writes the same value again.
+    /// - A value of another type hides it. The rest of the arriving delta may make it visible again.
     pending: Vec<(Record, bool)>,
     pending_bytes: usize,
     /// Whether the records differ from their file.
     pub(crate) is_changed: bool,
-    /// How many lost writes this node has yet to log, and the key and writer of the latest.
+    /// What the next log line must report: the number of lost writes, and the key and writer of the latest.
     pub(crate) unreported: Option<(u64, Key, Option<String>)>,
 }
 
 impl Conflicts {
-    /// Rechecks the pending records made up to `until`, and keeps those whose value is still missing.
+    /// Rechecks the pending records made up to `until`. Moves those whose losing value is still not visible to
+    /// `records`, and drops the others.
     pub(crate) fn confirm_pending(
         &mut self,
         until: WallTime,
@@ -81,6 +82,7 @@ impl Host {
     ) {
         let (now, limit) = (wall(), self.memory.limit());
         let conflicts = &mut *self.conflicts.lock();
+        // `ttls` lists the TTLs that have lost. A record must not keep a lost value beyond its TTL.
         conflicts.is_changed |= !ttls.is_empty();
         ttls.iter().for_each(|(key, stamp, expires_at)| {
             conflicts.records.add_ttl(key, *stamp, *expires_at)
@@ -91,6 +93,7 @@ impl Host {
                 conflicts.writers.entry(origin).or_insert_with(|| Version::name(shard, origin));
             }
             let lost_to_delete = record.winner.field.is_whole_key() && !record.winner.has_value();
+            // `may_uncover` means that the loser is still stored, but hidden.
             let may_return = lost_to_delete || shard.store().may_uncover(&record);
             if may_return && conflicts.pending_bytes + record.bytes() <= PENDING_BYTES_MAX {
                 conflicts.pending_bytes += record.bytes();

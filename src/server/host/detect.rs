@@ -62,8 +62,9 @@ pub struct Liveness {
 impl Detector {
     /// Creates the detector of node `me`, whose clock shows `now`.
     pub(crate) fn new(me: NodeId, now: Time) -> Result<Self, getrandom::Error> {
-        // The renewal number tells this run of the node from earlier ones, and must rise, so it is the wall clock. If
-        // the clock was set back, peers report the higher number that they know, and the detector then renews above it.
+        // The renewal number lets peers tell this run of the node from earlier ones. It must rise with each run, so use
+        // the wall clock. If that was set back, peers report the higher number that they know, and the detector then
+        // picks one above it.
         let renewal = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let renewal = renewal.map_or(1, |since| since.as_millis().try_into().unwrap_or(1));
         let membership = Membership::new(me, renewal, getrandom::u64()?, now);

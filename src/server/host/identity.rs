@@ -75,7 +75,8 @@ impl UnsavedIdentity {
         Self(Mutex::new(is_substitute.then(|| (directory.clone(), identity.clone()))))
     }
 
-    /// Saves the substitute identity. Call this once a snapshot has recorded that the node's data is damaged.
+    /// Saves the substitute identity. Call this only once a snapshot has recorded that the node's data is damaged.
+    /// Otherwise the next start would find a valid identity, and might not know of the damage.
     pub(crate) fn save(&self) {
         let mut unsaved = self.0.lock();
         let Some((directory, identity)) = &*unsaved else { return };

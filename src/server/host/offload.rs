@@ -40,7 +40,8 @@ pub(super) struct Offload {
 type ExchangeKey = (NodeId, RoundId);
 
 impl Host {
-    /// Sends a message, from a background thread if it is large or must follow a large one.
+    /// Sends a message, from a background thread if it is large or must follow a large one. `Send` here is the
+    /// protocol's outgoing message with its recipients, not the marker trait.
     ///
     /// Calls for the same exchange must not overlap. The only caller, `Replica::send_paced`, ensures that with a lock.
     pub(in crate::server) fn send_or_offload(self: &Arc<Self>, send: Send) {

@@ -1,9 +1,12 @@
 //! Encodes messages and queues them on the links, without waiting for the network.
 //!
 //! The protocol names the stream for a message with a `Lane`, which `net_lane_of` maps to the transport's `NetLane`.
-//! From wire level 25, a message with large values travels as a *transfer* (`protocol::transfer`): the sender sends
-//! only an *offer* with the message's *outline*, which names the large parts, and the receiver fetches the parts that
-//! it lacks. A *routed* message is one about placement or routing in a partitioned cluster.
+//! Votes travel on the urgent stream, which has the highest priority. So do short *routed* messages, those about
+//! placement or routing in a partitioned cluster.
+//!
+//! From wire level 25, a message with large values travels as a *transfer* (`protocol::transfer`). The sender builds
+//! the message's *outline*, which names its large parts by their hashes, and sends each receiver an offer made from
+//! that. The receiver then fetches the parts that it lacks.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -24,7 +27,8 @@ use crate::protocol::transfer::{LinkProperties, MessageSplitter, Packet};
 /// A message up to this length is copied out of the thread's encoding buffer. A longer one takes the buffer with it.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
-/// A longer routed message gets a stream of its own, so that votes do not wait behind it.
+/// A routed message up to this length travels on the urgent stream. A longer one gets a stream of its own, so that
+/// votes do not wait behind it.
 const URGENT_BYTES_MAX: usize = 1 << 20;
 
 /// How long a stopping node lets peers fetch the transfers that it has offered. Queued pushes get the same time.
@@ -93,9 +97,11 @@ impl Host {
         self.send_on(to, net_lane, None, &[], envelope);
     }
 
-    /// Encodes a message and queues it for each peer. Only a message of a shard's output has a `lane`, and only such a
-    /// message may travel as a transfer. `forwarders` are the receivers that exchange its large values among
-    /// themselves.
+    /// Encodes a message and queues it for each peer, on `net_lane`.
+    ///
+    /// `lane` is set only for a message of a shard's output, and only such a message may travel as a transfer.
+    /// `forwarders` are the receivers that pass pieces of its large values on to each other, so that this node sends
+    /// each value only once.
     fn send_on(
         &self,
         to: &[NodeId],
@@ -116,13 +122,14 @@ impl Host {
             }
             let (frame, outline) = encoded.get_or_insert_with(|| {
                 let frame = encode_frame(&envelope);
-                // `cut` marks the large parts, if the message has any.
+                // `cut` finds the message's large parts, and returns `None` if it should be sent whole.
                 let splitter = (level >= LEVEL_25).then(|| cut(&envelope, &frame)).flatten();
                 let outline = splitter.map(|it| self.transfers.outline(it).striped(forwarders));
                 (frame, outline.zip(lane))
             });
-            // A message without an outline is sent whole, unless it repeats a large write in flight. One with an
-            // outline is sent as an offer, unless too much is already queued for the peer.
+            // A message without an outline is sent whole, unless it would repeat a large write that is still on its way
+            // to the peer (see `in_flight`). One with an outline is sent as an offer, unless too much is already queued
+            // for the peer.
             let (net_lane, frame) = match outline {
                 None => (net_lane, self.in_flight.admit(*peer, &envelope, frame.clone())),
                 Some((outline, lane)) => {

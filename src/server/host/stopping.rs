@@ -33,8 +33,8 @@ pub(crate) struct Stopping {
 }
 
 impl Stopping {
-    #[inline]
     /// Whether the node has begun to stop, for either reason.
+    #[inline]
     pub(crate) fn has_begun(&self) -> bool {
         self.is_leaving() || self.duplicate.get().is_some()
     }

@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Reservation(Mutex<(u64, Option<Instant>)>);
 
 impl Reservation {
-    /// Reserves the node for measurement `id` for `time`, unless another measurement holds it. A zero `time` releases
-    /// the reservation.
+    /// Reserves the node for measurement `id`, for `time` but at most `LEASE`. Fails if another measurement has
+    /// reserved it. A zero `time` releases the reservation.
     pub(super) fn reserve(&self, id: u64, time: Duration) -> Result<(), Refusal> {
         let (mut held, now) = (self.0.lock(), Instant::now());
         match *held {

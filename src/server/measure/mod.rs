@@ -4,8 +4,8 @@
 //! - `links`: its part in `link test`.
 //! - `snapshot`, `inspect`, `faults`: its part in the dashboard and in FaceTwit.
 //!
-//! `serve` carries out the commands of that last group. It also executes operations for other members, and answers
-//! their queries about a write, as for `WAIT` and `QUORUMOR.TRACE`.
+//! `serve` carries out the commands of the dashboard and FaceTwit. It also executes operations for other members, and
+//! tells them which nodes have a given write, as for `WAIT` and `QUORUMOR.TRACE`.
 //!
 //! Some commands have a richer output from a certain wire level on. Below that level they return the older form, which
 //! all members can decode.
@@ -65,6 +65,7 @@ pub(crate) async fn serve(
             field.as_ref().map(|it| it.as_slice()),
         )),
         Command::Conflicts => CommandOutput::Conflicts(inspect::latest_conflicts(&admin.replicas)),
+        // These two list and clear the recorded conflicts, for `quorumor conflicts`.
         Command::Records(query) => CommandOutput::Records(conflicts::page(&admin.replicas, &query)),
         Command::ClearRecords(key) => {
             admin.conflict_file.clear(key.as_ref()).await.map_err(PeerError::Refused)?;

@@ -1,7 +1,11 @@
-//! Runs one node's share of a *phase* of `compare --attach`, which measures a live cluster. A phase is a planned
-//! workload of reads and writes (*steps*) on dedicated *probe keys*. The node issues its steps on schedule, and records
-//! on its own clock when writes are acknowledged and when they become visible. `probes` manages the session that phases
-//! run in.
+//! Runs one node's part of a *phase* of `compare --attach`, which measures a live cluster.
+//!
+//! A phase is one measured workload. Each node gets a `Plan`, a list of `GET`s and `SET`s (`Step`s), each with the time
+//! at which to issue it. They use *probe keys*, which exist only for the measurement. The node records on its own clock
+//! when it issues each write, when the write is acknowledged, and when any node's write arrives here.
+//!
+//! Phases run within a measurement *session*, which the module `probes` manages. At its end, the session's cleanup
+//! deletes the probe keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -31,11 +35,11 @@ use crate::server::rpc::probe::{
 };
 use crate::task;
 
-/// The most operations in flight. Further ones are issued late, after a reply, and the report shows that delay as issue
-/// lag.
+/// The most operations in flight. A further one is issued only after a reply, and so later than planned. The report
+/// shows that delay.
 const IN_FLIGHT_MAX: usize = 512;
 
-/// How long a write waits for its copies on peers. Cleanup may have to wait as long for that write.
+/// How long a write waits for its copies on peers. The session's cleanup may have to wait as long for that write.
 const COPIES_TIME: Duration = Duration::from_secs(5);
 
 /// The longest single sleep of `wait_until_due`, and so how soon a phase notices that it was cancelled.
@@ -119,7 +123,8 @@ pub(super) struct Phase {
     value_bytes: usize,
     /// How long each answered read took.
     pub(super) read_latencies: Mutex<Vec<Duration>>,
-    /// How many copies on peers a write waits for. It is `Some` exactly if the plan has a `variation`.
+    /// How many copies on peers a write waits for. This setting is part of the plan's `variation`, its optional
+    /// overrides, so it is `Some` exactly if the plan has those.
     copies: Option<usize>,
     /// The planned steps, until `run` takes them.
     steps: Mutex<Option<Vec<Step>>>,
@@ -139,6 +144,7 @@ impl Phase {
     pub(super) fn new(keys: ProbeKeys, plan: Plan) -> Result<Self, Refusal> {
         let Plan { seed, value_bytes, steps, variation, .. } = plan;
         let write_count = steps.iter().filter(|step| !step.is_read).count();
+        // A plan may override the gossip settings, but must not turn anti-entropy rounds off.
         let disables_rounds = variation
             .as_ref()
             .is_some_and(|it| it.interval == Some(Duration::ZERO) || it.fanout == Some(0));
@@ -169,8 +175,11 @@ impl Phase {
         self.cancelled.store(true, Ordering::SeqCst);
     }
 
-    /// Issues each step at its time, counted from `start` on the node's clock, without waiting for earlier replies.
-    /// `running` delays the session's cleanup until all steps are issued.
+    /// Issues each step at its planned time, counted from `start` on the node's clock, without waiting for earlier
+    /// replies.
+    ///
+    /// `running` counts this call itself as in flight, so that the session's cleanup waits until all steps are issued.
+    /// Each step is added to the same counter, `running.0`, until it finishes.
     pub(super) async fn run(
         self: Arc<Self>,
         admin: Arc<Admin>,
@@ -235,7 +244,7 @@ impl Phase {
         let (key, began) = (self.keys.name(step.key), admin.host.uptime());
         let get = Operation::Text(Text::Get(Argument(&key)));
         let client = Client { accepts_stale: step.is_local, ..Client::default() };
-        // The head of a value identifies its write.
+        // The first bytes of a value identify the write that made it.
         let expected_head = || value(self.seed, step.write, self.value_bytes.min(VALUE_HEAD_BYTES));
         let is_stale = match execute_as(admin, client, self.keys.database, get).await.answer {
             Ok(Answer::Bulk(found)) => !found.starts_with(&expected_head()),
@@ -279,7 +288,8 @@ impl Phase {
             let encoded = rmp_serde::to_vec(&in_shard.map(|(stamp, _)| stamp).collect::<Vec<_>>());
             XxHash3_64::oneshot(&encoded.expect("stamps can be encoded"))
         };
-        // A placed replica is a data shard of a partitioned cluster.
+        // `is_placed` means a data replica of a partitioned cluster. Those get one hash each in `shards`. The single
+        // replica of an unpartitioned cluster gets its hash in `state`.
         let (placed, unpartitioned): (Vec<_>, _) =
             admin.requests.router.serving().into_iter().partition(|it| it.is_placed);
         Progress {
@@ -300,7 +310,8 @@ impl Phase {
             ShardRecords { shard: replica.id, summary, arrivals }
         };
         let replicas = admin.requests.router.serving().into_iter();
-        // The report needs these records only if the cluster is partitioned, or the plan has a `variation`.
+        // The report needs a replica's records only if the cluster is partitioned (`is_placed`), or if the plan has a
+        // `variation` (`copies` is `Some`).
         let shards = replicas
             .filter(|it| it.is_placed || self.copies.is_some())
             .map(shard_records)
@@ -320,6 +331,7 @@ impl Phase {
     }
 }
 
+/// While the phase runs, the node's replicas pass it their events and version vectors.
 impl Recording for Phase {
     fn event(&self, now: Time, event: &Event) {
         match event {

@@ -1,14 +1,20 @@
-//! A node's side of a *session* of `compare --attach`, which measures a live cluster. A session writes *probe keys*,
-//! and may switch the mode and change gossip settings. It runs *phases*, each one measured workload (see `phase`). Its
-//! commands reach all nodes through one member, the *coordinator*, and most of them renew a lease at each node. When
-//! the lease ends, the node undoes the session's changes. This file also dispatches the commands of `link test`.
+//! A node's side of `compare --attach`, which measures a live cluster. This file also dispatches the commands of `link
+//! test`.
+//!
+//! One use of `compare --attach` is a *session*. It writes keys of its own, the *probe keys*, and may switch the mode
+//! and change gossip settings. It runs *phases*, each one measured workload (see `phase`). Its commands reach all nodes
+//! through one member, the *coordinator*. Each node gives the session a lease, which most commands renew. When the
+//! lease ends, the node undoes the session's changes.
 //!
 //! Every node cleans up by itself, so no single process has to survive. Before its first probe write, a node stores the
-//! session's parameters (`SessionTerms`) in a *marker* key, and resumes the lease if it finds that key after a restart.
-//! A TTL on the probe keys would not do: it would change the measured write and depend on the wall clocks.
+//! session's parameters (`SessionTerms`) in a *marker* key. If the node finds that key after a restart, it starts a new
+//! lease, and cleans up when that ends. A TTL on the probe keys would not do: it would change the measured write and
+//! depend on the wall clocks.
 //!
-//! A node's lease can expire while the session goes on at the other nodes, for example if the node is cut off. Its
-//! deletes would then replicate and spoil the measurement. So it postpones them while the session may still be running.
+//! The lease can expire at one node while the session goes on at the others, for example if that node is cut off. If
+//! the node deleted the probe keys now, the deletes would replicate and spoil the measurement. It therefore restores
+//! only its own settings at once, and deletes the keys when the session seems to have ended everywhere
+//! (`has_ended_everywhere`).
 //!
 //! The probe keys and the marker are in `Database::PROBES`, which clients never see. Below wire level 26 they are in
 //! database 0.
@@ -49,18 +55,19 @@ const VARIATION_ERROR: &str = "--interval, --fanout, --topology, rumors and majo
 /// How often a session checks whether its lease has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The pause after a failed cleanup. The other nodes also wait this long before their first attempt, so that the
-/// coordinator deletes the keys and they need not.
+/// The pause between two attempts to clean up. Nodes other than the coordinator also wait this long before their first
+/// attempt, so that normally the coordinator's deletes arrive first.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// After this long without a command, a node checks whether it is cut off from the session. Also, if a short sleep
-/// lasts this long, the process was suspended.
+/// After this long without a command, a node checks whether the session may be running without it; see
+/// `Session::pause`. A short sleep that lasts this long shows that the process was suspended.
 const SILENCE_TIME: Duration = LEASE.checked_div(5).expect("the divisor is not zero");
 
 /// Keys per DEL: about a millisecond in the shard.
 const DELETE_BATCH: usize = 1_000;
 
-/// A node's session and its current phase, if it has them. Locks here are taken after the shard's, never before.
+/// A node's session and its current phase, if it has them. To avoid deadlocks, never take a shard's lock while holding
+/// one of these.
 pub(crate) struct Probes {
     admin: Arc<Admin>,
     session: Mutex<Option<Arc<Session>>>,
@@ -73,10 +80,11 @@ struct Session {
     id: u64,
     database: Database,
     terms: SessionTerms,
-    /// When the lease ends; `None` once it has ended, which is final.
+    /// When the lease ends at this node. `None` once it has ended, after which it cannot be renewed.
     expires: Mutex<Option<Instant>>,
-    /// The last time at which the session was known to be running, or at which this node could not tell because it was
-    /// suspended or cut off. `None` once the session is closed.
+    /// The last time at which the session may have been running: when this node got a command, or was suspended or cut
+    /// off and so could not tell. Cleanup waits until this is `LEASE` ago. `None` once the session is known to be over,
+    /// so that cleanup need not wait.
     last_active: Mutex<Option<Instant>>,
     /// How many of the session's commands and operations are running. Cleanup waits for zero.
     in_flight: Arc<AtomicUsize>,
@@ -94,8 +102,8 @@ impl Probes {
         if let Some((database, (id, mut terms))) =
             admin.replicas.of_key(MARKER_KEY).and_then(|it| stored_marker(&it))
         {
-            // `restore` is the mode that cleanup switches back to. A backup can carry the marker into another cluster,
-            // whose mode must not be changed.
+            // `restore` is the mode that cleanup switches back to. If the coordinator is no member here, the marker
+            // came with a backup of another cluster, and this cluster's mode must not be changed.
             let is_ours = home.lock().shard().members().any(|(node, _)| node == terms.coordinator);
             terms.restore = terms.restore.filter(|_| is_ours);
             if let Err(error) = probes.start_lease(id, database, terms) {
@@ -105,7 +113,7 @@ impl Probes {
         probes
     }
 
-    /// Carries out one command of session `id`.
+    /// Carries out one command of the session or link test `id`.
     pub(crate) async fn serve(
         self: &Arc<Self>,
         id: u64,
@@ -127,6 +135,7 @@ impl Probes {
             Command::Received(writes) => {
                 return Ok(Outcome::Received(phase()?.received(admin, &writes)));
             }
+            // `Open` is for clusters below wire level 26, which have no hidden database.
             Command::Open(terms) => self.open(id, Database::DEFAULT, terms).await?,
             Command::OpenHidden(terms) => self.open(id, Database::PROBES, terms).await?,
             Command::Renew => drop(session()?.renew()?),
@@ -173,6 +182,7 @@ impl Probes {
             }
             Command::Reserve(time) => {
                 self.reservation.reserve(id, time)?;
+                // The test will load the network. Keep the resulting delays out of the round-trip estimates.
                 admin.host.transfers.expect_load(admin.host.now() + time.min(LEASE));
             }
             Command::Ping { peers, count, pause } => {
@@ -196,10 +206,10 @@ impl Probes {
         if !terms.absent.is_empty() && level < LEVEL_22 {
             return Err(Refusal::Failed(ABSENT_MEMBERS_ERROR.to_owned()));
         }
-        // A zero time reserves nothing, but fails if a link test holds the reservation.
+        // This only checks that no link test has reserved the node: a reservation of zero time reserves nothing.
         self.reservation.reserve(id, Duration::ZERO)?;
-        // If an earlier session's lease has ended here, this new session proves that it has ended everywhere. Close it,
-        // and give its cleanup time to finish.
+        // An earlier session may have ended here and still wait to clean up, because it might be running elsewhere. The
+        // start of a new session proves that it is not. Close it, and give its cleanup time to finish.
         let ended = self.session.lock().clone().filter(|it| it.has_ended_here());
         if let Some(session) = ended {
             session.close();
@@ -241,7 +251,7 @@ impl Probes {
         Ok(session)
     }
 
-    /// Cancels the current phase, and lets `next` record the shards' events from here on.
+    /// Cancels the current phase, and makes `next`, if any, record the shards' events from here on.
     fn replace_phase(&self, next: Option<Arc<Phase>>) {
         let mut phase = self.phase.lock();
         self.admin.host.record_with(next.clone().map(|it| it as Arc<dyn Recording>));
@@ -271,7 +281,7 @@ impl Session {
         ProbeKeys::new(self.database, self.id, self.terms.keys)
     }
 
-    /// Extends the lease. Cleanup waits until the result is dropped.
+    /// Extends the lease, or fails if it has ended. Cleanup does not start until the returned guard is dropped.
     fn renew(&self) -> Result<InFlight, Refusal> {
         self.mark_active();
         let mut expires = self.expires.lock();
@@ -283,13 +293,14 @@ impl Session {
         self.last_active.lock().iter_mut().for_each(|at| *at = Instant::now());
     }
 
+    /// Ends the lease, and lets the cleanup begin without asking the peers.
     fn close(&self) {
         *self.expires.lock() = None;
         *self.last_active.lock() = None;
     }
 
-    /// Whether the session could be running without this node's knowledge: the coordinator is down from here, and at
-    /// most half of the members are up.
+    /// Whether the session could be running without this node's knowledge: this node sees the coordinator as down, and
+    /// at most half of the members as up.
     fn is_cut_off(&self, admin: &Admin) -> bool {
         let members = admin.members.list();
         let count = |state| members.iter().filter(|it| it.state == state).count();
@@ -315,14 +326,16 @@ impl Session {
         !runs_at_a_peer
     }
 
-    /// Sleeps. If the session has been silent for `SILENCE_TIME`, and this node was suspended or is cut off, the
-    /// session may be running without it. It is then marked as active, which postpones the cleanup by another `LEASE`.
+    /// Sleeps for `time`, and then checks whether the session may be running without this node. That is so if it has
+    /// been inactive here for `SILENCE_TIME`, and this node was suspended or is cut off. The session is then marked as
+    /// active, which postpones the cleanup by another `LEASE`.
     async fn pause(&self, probes: &Weak<Probes>, time: Duration) {
         let began = Instant::now();
         task::sleep(time).await;
         let is_quiet = self.last_active.lock().is_some_and(|at| at.elapsed() > SILENCE_TIME);
         let was_suspended = || began.elapsed() > SILENCE_TIME;
         let is_cut_off = |probes: Arc<Probes>| {
+            // `net` is unset until the node's socket is bound.
             probes.admin.host.net.get().is_some() && self.is_cut_off(&probes.admin)
         };
         if is_quiet && (was_suspended() || probes.upgrade().is_some_and(is_cut_off)) {
@@ -343,7 +356,7 @@ impl Session {
         while !self.has_ended_here() {
             self.pause(&probes, CHECK_INTERVAL).await;
         }
-        // Every node but the coordinator skips its first attempt.
+        // Only the coordinator cleans up in the loop's first pass. The other nodes wait for one `RETRY_INTERVAL`.
         let (mut may_clean_up, mut has_deleted, mut last_error) =
             (is_coordinator, false, String::new());
         let is_running = |probes: &Arc<Probes>| {
@@ -389,20 +402,22 @@ impl Session {
             let current = describe(admin).await;
             // Fail, and so retry later, while this node cannot serve clients.
             current.unready.map_or(Ok(()), Err)?;
-            // Switch back only if the session's switch is still the latest. Otherwise the mode was restored already, or
-            // an operator has chosen one since.
+            // Switch back only if the session's switch is still the latest. Otherwise another node has restored the
+            // mode already, or an operator has chosen one since. Normally the session's switch led to `original_epoch +
+            // 1`, and any later switch has raised the epoch further.
             let last_strong = admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
             let is_still_switched = match original_mode {
-                // In a partitioned cluster, each aborted attempt of one shard also raises the epoch, so the session's
-                // switch need not have ended at `original_epoch + 1`. The marker then decides: it is deleted only after
-                // some node has restored the mode.
+                // In a partitioned cluster, the epoch also rises when one shard aborts an attempt, so a higher epoch
+                // proves nothing. The marker then decides. It is deleted only after some node has restored the mode, so
+                // while it exists, the mode must still be restored.
                 _ if current.structure.is_some_and(|it| it.layout.is_some()) => {
                     current.mode != original_mode
                         && (current.epoch.checked_sub(original_epoch) == Some(1)
                             || has_own_marker().await?)
                 }
-                // The session switched to eventual mode. Each aborted attempt to switch back also raises the epoch, so
-                // check instead that no strong epoch has begun since the original one.
+                // The session switched from strong to eventual mode. An aborted attempt to switch back also raises the
+                // epoch, but leaves the cluster in eventual mode. So check instead that no strong epoch has begun since
+                // the original one.
                 Mode::Strong => {
                     current.epoch > original_epoch && last_strong == Some(original_epoch)
                 }
@@ -442,6 +457,7 @@ impl Session {
         }
     }
 
+    /// Stores the session's id and parameters in the marker. Fails if that key holds something other than a marker.
     async fn write_marker(&self, admin: &Admin) -> Result<(), String> {
         if self.read_marker(admin).await?.is_some_and(|value| decode_marker(&value).is_none()) {
             return Err(format!(
@@ -456,9 +472,9 @@ impl Session {
     }
 }
 
-/// Applies a phase's settings to every data replica. Settings that the phase omits revert to the node's configuration.
-/// `spreading` is the gossip strategy and whether pushes are eager. With `trace`, the shards emit the events that a
-/// phase records.
+/// Applies a phase's gossip settings to every data replica. Settings that the phase omits revert to the node's
+/// configuration. `spreading` is the gossip strategy and whether pushes are eager, and `variation` has the interval,
+/// the fanout and the topology. With `trace`, the shards emit the events that a phase records.
 fn retune(admin: &Admin, spreading: Option<(Strategy, bool)>, variation: &Variation, trace: bool) {
     let config = &admin.host.config;
     let (strategy, eager) = spreading.unwrap_or((config.strategy, config.eager));

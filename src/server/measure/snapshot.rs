@@ -16,13 +16,15 @@ pub(super) fn capture(admin: &Admin) -> Snapshot {
     let sent = host.net().peers().into_iter().map(|it| (it.id, it.sent.bytes)).collect();
     let (faults, level) = (host.net().faults(), home.lock().shard().wire_level());
     let mut convergence = replicas.sampler.recent(host.now(), replicas.data());
-    // Members below wire level 25 do not know `NOT_ARRIVED`, the time of a write that has not arrived.
+    // `NOT_ARRIVED` is the convergence time of a write that was refused or has not arrived. Members below wire level 25
+    // do not know that special value.
     convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_25);
     let data =
         if host.layout.is_some() { sum_data_replicas(replicas) } else { capture_replica(home) };
     let (uptime, writes_refused) = (host.uptime(), home.refuses_growth());
-    // Report why requests are held only from wire level 24, because older dashboards attribute every wait to strong
-    // mode.
+    // `data.waits` names the members that a switch or the start of strong mode waits for. Without those, report any
+    // other reason why requests wait. Do that only from wire level 24, because older dashboards attribute every wait to
+    // strong mode.
     let held = holding::of(admin).into_iter().next().filter(|_| level >= LEVEL_24);
     let waits = data.waits.or(held.map(|it| it.reason.to_string()));
     Snapshot { uptime, writes_refused, waits, sent, faults, convergence, ..data }

@@ -97,7 +97,8 @@ impl Parts {
                 host.detector.datagram(net, host.now(), peer, &bytes);
             }
             NetEvent::Frame { peer, lane: Lane::Exchange { id: calls::EXCHANGE, .. }, bytes } => {
-                // The host handles calls and responses itself, and returns only the messages of convergence sampling.
+                // The host handles calls and responses itself. It returns only the messages with which replicas measure
+                // how long their writes take to arrive (`replica::convergence`).
                 if let Some((shard, message)) = host.receive_rpc(peer, &bytes)
                     && let Some(replica) = replicas.get(shard)
                 {

@@ -83,7 +83,7 @@ impl Node {
 
     /// Returns the consistency mode.
     ///
-    /// An unpartitioned node also reports strong mode while it holds requests, as during a switch. A partitioned
+    /// An unpartitioned node also reports strong mode while it delays requests, as during a switch. A partitioned
     /// cluster counts as strong from the start of a switch to strong mode until all shards have left it again.
     pub fn mode(&self) -> Mode {
         self.router().mode()
@@ -116,15 +116,17 @@ impl Node {
 
     /// Polls the live peers until all hold the same data, or until `deadline`. Returns the last result.
     ///
-    /// A partitioned cluster agrees when the live replicas of every shard do. The hashes cover all shards then.
+    /// A partitioned cluster agrees when the live replicas of every shard do. The hashes in the result then combine all
+    /// shards.
     pub async fn agreement(&self, deadline: Instant) -> Agreement {
         self.admin().procedures.agreement(deadline).await
     }
 
     /// Returns why this node is not ready, or `None` if it serves correctly and the next node may be restarted.
     ///
-    /// In strong mode this performs a linearizable read, because linked voters may have lost their votes. A node that
-    /// only waits for other members to start counts as ready, so that a rolling start goes on to start them.
+    /// In strong mode this performs a linearizable read. Links to a majority would not prove a quorum, because those
+    /// voters may have lost their votes. A node that only waits for other members to start counts as ready. Otherwise a
+    /// tool that starts each node once the previous one is ready would never start them.
     ///
     /// A partitioned node's readiness depends on its own replicas. After a start it also waits until missing copies are
     /// restored.
@@ -134,9 +136,11 @@ impl Node {
 
     /// Whether this node is catching up with a peer that is far ahead, or resyncing.
     ///
-    /// Local reads may miss keys meanwhile. Redis clients are held and then answered `-LOADING`;
-    /// the library's own methods keep working on what has arrived.
-    /// A partitioned node is loading while one of its serving replicas is; a move to it does not count.
+    /// Local reads may miss keys meanwhile. Redis clients wait briefly and then get `-LOADING`, while the library's own
+    /// methods keep working on the data that has arrived.
+    ///
+    /// A partitioned node is loading while one of its serving replicas is. A replica that is still being moved to the
+    /// node does not count.
     pub fn is_loading(&self) -> bool {
         self.router().serving().iter().any(|it| it.state().is_behind() || it.is_resyncing())
     }
@@ -172,8 +176,9 @@ impl Node {
         ready::is_blocked_by_departed_voter(self.admin())
     }
 
-    /// Describes the members that strong mode needs before it begins, and the remedy, if this node serves no client
-    /// until then. In a partitioned cluster, describes what the cluster needs to form.
+    /// If this node serves no client because a new cluster still waits for members, describes what is missing and what
+    /// to do. An unpartitioned cluster waits like that when it starts in strong mode, and a partitioned one until it
+    /// has formed.
     pub fn waits_to_begin(&self) -> Option<String> {
         self.admin().procedures.waits_to_begin()
     }
@@ -224,13 +229,15 @@ impl Node {
     }
 
     /// Hands the writes that only this node has over to a linked peer, for at most `within`. Call it before
-    /// [`Node::close`], after clients have stopped writing.
+    /// [`Node::close`], after clients have stopped writing. It waits while data is being transferred, and logs what no
+    /// peer has confirmed.
     ///
-    /// It waits while data is moving, and logs what no peer has confirmed. An in-memory node also hands its vote over
-    /// if it is one of fewer than three voters. In a partitioned cluster, such a node moves a shard's only copy to
-    /// another node, if there is one.
+    /// A node without a data directory loses everything when it stops. So it also hands its vote over if it is one of
+    /// fewer than three voters. In a partitioned cluster, it moves a shard's only copy to another node, if there is
+    /// one.
     ///
-    /// A node that has handed everything over notifies the others, which then leave it out of their majorities.
+    /// A node that has handed everything over announces its stop. The others then no longer count it when they need a
+    /// majority of the members. This does not change the quorum of strong mode's voters.
     pub async fn drain(&self, within: Duration) {
         self.admin().procedures.drain(Instant::now() + within).await;
     }
@@ -248,11 +255,11 @@ impl Node {
         mode::switch(self.admin(), to, options).await
     }
 
-    /// The members to leave out so that a switch that was refused as `unreachable` can succeed, including those
-    /// that `options` left out already.
+    /// After a switch was refused as `unreachable`, returns the members to leave out so that another attempt can
+    /// succeed. The list includes those that `options` left out already.
     ///
-    /// Empty for any other outcome, and if an unreachable member is up as seen from this node: only members that are
-    /// down can be left out.
+    /// It is empty for any other outcome. It is also empty if this node sees one of the unreachable members as up,
+    /// because only members that are down can be left out.
     pub fn absent_members(
         &self,
         options: &SwitchOptions,
@@ -266,13 +273,13 @@ impl Node {
         orphans::list(self.replicas()).map(|(orphan, _)| orphan)
     }
 
-    /// Discards all orphans if there are exactly `count`, so that none is lost that the caller has not seen. Returns
-    /// whether it did.
+    /// Discards all orphans if there are exactly `count`, and returns whether it did. The caller passes the number that
+    /// it has listed, so that an orphan that has appeared since is not discarded unseen.
     pub fn dismiss_orphans(&self, count: usize) -> bool {
         orphans::dismiss(self.replicas(), count)
     }
 
-    /// Begins a backup of all that this node holds; in a partitioned cluster, of all shards.
+    /// Begins a backup of all data that this node stores. In a partitioned cluster, the backup has all shards.
     ///
     /// # Errors
     /// When this node knows that its copy is partial, or the system gives no random numbers.

@@ -4,8 +4,8 @@
 //! The replica may be this node's own. The decisions are made in `protocol::cluster`. This module carries them out with
 //! threads, locks and links.
 //!
-//! Each shard has its own two locks, the replica's and the route's. A route's lock is never held while a replica is
-//! locked or a message is sent. The lock of `links` is taken before either.
+//! Each shard has its own two locks, the replica's and the route's. To avoid deadlocks, a thread unlocks a route before
+//! it locks a replica or sends a message. A thread that also needs the lock of `links` takes that one first.
 
 use crate::protocol::cluster::outbound::{CallWaiter, Outbound};
 use crate::protocol::wire::outcome::Written;
@@ -48,21 +48,22 @@ pub(crate) struct Partition {
     pub(super) host: Arc<Host>,
     /// By shard id.
     routes: Box<[Mutex<Route<CallWaiter>>]>,
-    /// The linked peers with their round trips. It stays locked while replicas are notified of a change. A replica is
-    /// created under the same lock, so it misses no change.
+    /// The linked peers with their round-trip times. This lock is held while the replicas are told of a link change,
+    /// and also while a replica is created. So a new replica either starts with a change or is told of it.
     pub(super) links: Mutex<BTreeMap<NodeId, Duration>>,
     /// Replies that found their link's queue full, and are retried.
     pub(super) unsent: Mutex<Unsent>,
     /// Decides which replicas to create or delete, and which edits of the table to propose.
     pub(super) agent: Mutex<NodeAgent>,
-    /// The table that the routes follow.
+    /// The placement table that the routes currently use.
     pub(super) stored: RwLock<Arc<StoredTable>>,
     /// Whether all shards are in eventual mode. It is copied from the table, so that `mode` takes no lock.
     pub(super) is_eventual: AtomicBool,
-    /// Triggers the next *pass* early: the periodic step that reconciles this node's replicas with the table.
+    /// Triggers the next *pass* early. A pass is the periodic job that makes this node's replicas match the table.
     pub(super) pass_requested: Signal,
     /// The settings for a new data replica.
     pub(super) template: Template,
+    /// A weak handle to this router itself.
     pub(super) this: Weak<Self>,
 }
 
@@ -101,7 +102,8 @@ impl Partition {
     /// Sends tasks to their shards' routes. Local replicas execute their batches before this returns, unless they are
     /// busy.
     pub(crate) fn submit(&self, outbound: Outbound) {
-        // A `Cork` defers the wake-ups of other threads until it is dropped, so all batches share one.
+        // While a `Cork` exists, this thread's wake-ups of other threads are deferred. So sending all batches costs one
+        // wake-up instead of one each.
         let (now, _cork) = (self.host.now(), Cork::new());
         for (shard, calls) in outbound.into_batches() {
             self.with_route(shard, |route, out| route.submit(now, calls, out));
@@ -114,8 +116,9 @@ impl Partition {
         self.routes[usize::from(shard.0)].lock().is_local(self.host.now()).then_some(replica)
     }
 
-    /// Reports a write that has bypassed its route. If the route later switches to another replica, that one must have
-    /// the write before it answers this node.
+    /// Tells a shard's route of a write that a client made directly at the local replica. The route may later switch to
+    /// another replica. That replica must have this write before it answers, so that this node's clients still read
+    /// their own writes.
     pub(crate) fn wrote_directly(&self, written: Written) {
         let mut route = self.routes[usize::from(written.shard.0)].lock();
         route.wrote_directly(self.host.now(), (written.stamp, written.dot));
@@ -150,12 +153,14 @@ impl Outbox for Partition {
             return self.receive(to, shard, message);
         }
         let whole = Bytes::from(message.encode(shard));
-        // A message with a large value is split for a transfer, and only the offer of that transfer is sent here.
+        // A message with a large value is not sent whole. `cut` splits it for `Transfers`, and only an offer is sent
+        // here, from which the receiver fetches the parts that it lacks.
         let offer = message.cut(shard, &whole).and_then(|splitter| self.host.offer(to, splitter));
         let frame = offer.unwrap_or(whole);
         match (self.host.send_routed(to, frame.clone()), message) {
             (Sent::Queued, _) => {}
-            // The batch was never sent, so treat it as declined. Another replica may take it.
+            // The batch was never sent, so tell the route that the replica has declined it. The route may then safely
+            // try another replica.
             (_, Message::Batch(batch)) => {
                 self.receive(
                     to,
@@ -214,7 +219,8 @@ impl Router for Partition {
             .unwrap_or(0)
     }
 
-    /// Always admits requests: a replica that is loading declines them, and another replica takes them.
+    /// Returns a state that admits every request. A partitioned node need not delay requests while its own replica
+    /// catches up: that replica declines them, and the route tries another.
     fn state(&self) -> ReplicaState {
         ReplicaState::LOCAL
     }
@@ -260,6 +266,7 @@ impl host::Host for PartitionHost<'_> {
         self.0.host.now()
     }
 
+    /// The shards of which this node has a data replica.
     fn held(&self) -> BTreeSet<ShardId> {
         self.0.replicas.data().iter().map(|replica| replica.id).collect()
     }
@@ -279,6 +286,7 @@ impl host::Host for PartitionHost<'_> {
         self.0.replicas.remove(shard);
     }
 
+    /// Passes an event to this node's data replica of `shard`. Hands the event back if there is none.
     fn deliver(&mut self, shard: ShardId, event: Event) -> Option<Event> {
         let Some(replica) = self.0.replicas.get(shard).filter(|it| it.is_placed) else {
             return Some(event);
@@ -291,6 +299,7 @@ impl host::Host for PartitionHost<'_> {
         self.0.publish(stored);
     }
 
+    /// The shards to which this node has a route, which is all of them.
     fn routed(&self) -> Vec<ShardId> {
         self.0.layout.ids().collect()
     }

@@ -147,7 +147,8 @@ impl Partition {
             log::info!("forming the cluster: {} of {wanted} nodes are here", table.nodes.len());
         }
         for (shard, placement) in table.placements() {
-            // An open shard is closed again only when it is reset, after the loss of its last replica.
+            // `is_open` means that a shard has begun to take requests. It becomes false again only when the shard is
+            // reset, after the loss of its last replica.
             if !placement.is_open
                 && before.placement(shard).is_some_and(|old| old.is_open)
                 && !table.nodes.is_empty()
@@ -189,8 +190,8 @@ impl Partition {
         )
     }
 
-    /// Logs the members that a switch to strong mode has stopped waiting for: they have no link, and the new table
-    /// drops their replicas from shards that had not switched yet.
+    /// Logs the members that a switch to strong mode has stopped waiting for. Such a member has no link to this node,
+    /// and the new table drops its replicas from shards that had not switched yet (not `is_settled`).
     fn log_left_out(&self, before: &Table, table: &Table) {
         let unswitched = before.shards.iter().zip(&table.shards).filter(|(old, _)| !old.is_settled);
         let dropped =

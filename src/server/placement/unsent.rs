@@ -1,4 +1,4 @@
-//! Buffers and retries the replies to other nodes' routed requests that found their link's queue full.
+//! Buffers and retries replies to other nodes' routed requests, when the link's queue is too full to take them.
 //!
 //! Nothing else resends a lost reply, and a few large values can fill the queue of a healthy link.
 

@@ -77,11 +77,11 @@ enum Listener {
 }
 
 impl Redis {
-    /// Whether clients are better off elsewhere.
+    /// Whether this node is cut off, so that its clients are better off elsewhere. That is the case:
     ///
-    /// - In strong mode, if this node does not reach the voters that it needs. In a partitioned cluster, if the absent
-    ///   members are a majority.
-    /// - In eventual mode, if the absent members that may be alive are a majority, and one of them may have a listener
+    /// - in strong mode without partitioning, if this node does not reach the voters that it needs;
+    /// - in strong mode in a partitioned cluster, if the absent members are a majority;
+    /// - in eventual mode, if the absent members that may be alive are a majority, and one of them may have a listener
     ///   that clients can reach.
     pub(crate) async fn is_cut_off(&self) -> bool {
         let is_strong = self.admin.requests.router.mode() == Mode::Strong;

@@ -1,10 +1,12 @@
 //! The node-wide state behind Redis listeners: the `scripts` cache, the `topology` for cluster clients, `latency`
 //! histograms, and the subscriptions, addresses and health of the other nodes' listeners.
 //!
-//! For those last three, a node queries its linked peers whenever a client asks (a *survey*), instead of caching their
-//! state. An answer therefore includes a subscription that was just confirmed elsewhere, a dead node leaves nothing
-//! stale, and nothing has to be refreshed. A peer that does not respond in time is left out. The exception is `absent`,
-//! which learns the peers' addresses in advance and remembers them.
+//! A node does not cache those last three. Whenever a client asks, it queries all its linked peers (a *survey*). An
+//! answer therefore includes a subscription that was just confirmed elsewhere, a dead node leaves nothing stale, and
+//! nothing has to be refreshed. A peer that does not respond in time is left out.
+//!
+//! Only the submodule `absent` remembers the peers' addresses. It needs them after their links are lost, to tell a dead
+//! peer from a network partition.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -116,7 +118,8 @@ impl Redis {
         }
     }
 
-    /// Whether clients should be sent to this node: `/ready` would succeed without delay, and it is not cut off.
+    /// Whether clients should be sent to this node: `/ready` would succeed without delay, and the node is not cut off
+    /// from members that may be serving without it.
     pub(crate) async fn is_ready_for_clients(&self) -> bool {
         self.host.is_serving()
             && !self.is_cut_off().await

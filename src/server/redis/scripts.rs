@@ -1,10 +1,14 @@
 //! The script cache, which the nodes of a cluster share from wire level 22.
 //!
-//! A node *announces* `SCRIPT LOAD` and `SCRIPT FLUSH` to all linked peers. A node that was away *looks up* a script at
-//! its peers when a client names one that it lacks. Every entry has the time at which it was cached, and every request
-//! and response carries the time of the last flush. Entries from before that flush are dropped, so a node that missed a
-//! flush cannot bring scripts back. Nothing is stored on disk, and replication does not depend on the cache: a call
-//! carries its script to the replicas.
+//! A node *announces* `SCRIPT LOAD` and `SCRIPT FLUSH` to all linked peers. A node that was away misses such
+//! announcements, so it *looks up* a script at its peers when a client names one that it lacks.
+//!
+//! A node that missed a flush must not bring the old scripts back. So every entry has the time at which it was cached,
+//! and every request and response carries the time of the last flush that its sender knows of. The receiver drops the
+//! entries from before that flush.
+//!
+//! Nothing is stored on disk. Replication does not depend on the cache, because a request to run a script carries the
+//! script itself to the replicas.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -27,7 +31,8 @@ use crate::task;
 /// The most memory for scripts that came with `SCRIPT LOAD`, and as much again for those of `EVAL`.
 const CACHE_BYTES_MAX: usize = 32 << 20;
 
-/// For this long after a start, lookups wait for links to come up. They retry every `START_INTERVAL` meanwhile.
+/// For this long after the first Redis listener has opened, a lookup waits for links to come up. It retries every
+/// `STARTUP_RETRY_INTERVAL` meanwhile.
 const START_TIME: Duration = Duration::from_secs(3);
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -35,7 +40,8 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 /// serves at once.
 const EXCHANGES_MAX: usize = 8;
 
-/// A response takes no further script beyond this size. The rest is asked for again.
+/// Once a response has reached this size, no further script is added to it. The peer that asked then asks again for the
+/// rest.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// A node's scripts.
@@ -95,8 +101,9 @@ impl Cache {
         self.loaded.by_sha.get(sha).or_else(|| self.evaluated.by_sha.get(sha))
     }
 
-    /// Returns the time for a new load or flush. It is the wall clock, raised if necessary to be later than the last
-    /// flush and no earlier than any entry.
+    /// Returns the time for a new load or flush. It is the wall clock, raised if necessary, because another node's
+    /// clock may be ahead. A new load must be later than the last flush, or that flush would drop it. A new flush must
+    /// be no earlier than any entry, or that entry would survive it.
     fn now(&self) -> CacheTime {
         CacheTime(wall().0.max(self.flushed.0.saturating_add(1))).max(self.latest)
     }
@@ -127,7 +134,7 @@ impl Scripts {
         }
     }
 
-    /// Records that clients can connect from now on, which starts `START_TIME`.
+    /// Records that clients can connect from now on, which starts the `STARTUP_PERIOD`.
     pub(crate) fn open(&self) {
         self.listening_since.get_or_init(Instant::now);
     }
@@ -185,7 +192,7 @@ impl Scripts {
         Message { flushed: cache.flushed, entries: Vec::new(), wanted }
     }
 
-    /// Whether a peer may have a script that this node lacks.
+    /// Whether a peer may have a script that this node lacks, so that a lookup is worthwhile.
     pub(crate) fn are_shared(&self) -> bool {
         self.is_starting() || !self.home.host.net().peers_speaking(LEVEL_22).is_empty()
     }

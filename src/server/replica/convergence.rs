@@ -1,17 +1,22 @@
-//! Samples client writes and measures their convergence: the time from a write's issue until the last replica has it. A
-//! write that was refused, or has not arrived, counts as slower than all others.
+//! Measures convergence for a sample of the clients' writes: the time from a write's issue until the last replica has
+//! it. A write that was refused, or has not arrived, counts as slower than all others.
 //!
-//! A sampled write is *pending* until it has an outcome, and with it a dot. Its sample is then *open* until every
-//! member has confirmed the write.
+//! Suppose that node A picks one of its writes as a sample, and that B and C are the other members:
 //!
-//! The node that accepted the write sends each peer an *arrival request* (`Sampling::Watch`, which is unrelated to the
-//! watches of keys). A member without a link gets its request when it returns. The peer responds as soon as it holds
-//! the write, so nothing is polled. The response says how long ago the write arrived and how long the peer had the
-//! request, which lets the sampler subtract the return trip without comparing clocks. `docs/monitoring.md` lists the
-//! errors of this estimate.
+//! 1. If the write has no outcome yet, as in strong mode, it has no dot by which peers could recognize it. It is
+//!    *pending* until the outcome arrives.
+//! 2. Once A knows the dot, it *starts* the sample: it sends B and C an *arrival request* for the dot. That message is
+//!    `Sampling::Watch`, which is unrelated to the watches of keys. A member without a link gets its request when it
+//!    returns.
+//! 3. B responds as soon as it has the write, so A never polls. B says how long ago the write arrived, and how long B
+//!    had the request. From these durations A estimates when the write arrived at B, without comparing clocks.
+//!    `docs/monitoring.md` lists the errors of this estimate.
+//! 4. When C has responded too, the later of the two arrivals gives the sample's result.
 //!
-//! The messages travel on the RPC channel: they are not counted as protocol traffic, are not inputs to the shard and do
-//! not flush batched pushes. Locks here are taken after the shard's, never before.
+//! These messages travel on the RPC channel. So they are not counted as protocol traffic, are not inputs to the shard,
+//! and do not make it send the pushes that it delays for batching.
+//!
+//! Lock order: a thread may take this file's locks while it has the shard's lock, but never the other way round.
 
 mod arrivals;
 pub(crate) mod samples;
@@ -57,7 +62,7 @@ const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
 /// How many samples may be taken ahead of the rate, so that a few quick writes are all measured.
 const BURST: u32 = 5;
 
-/// The minimum age at which a write counts as overdue while all its replicas are linked.
+/// A sample counts as overdue only after at least this long, unless it waits for a member without a link.
 const OVERDUE_AGE_MIN: Duration = Duration::from_secs(1);
 
 /// Whether a node samples, and the results of all its replicas.
@@ -71,8 +76,8 @@ impl Sampler {
         Self { is_on, results: Arc::default() }
     }
 
-    /// Returns the last minute's convergence times in the current mode, with [`NOT_ARRIVED`] for each overdue sample of
-    /// `replicas`.
+    /// Returns the last minute's convergence times in the current mode. Unfinished samples of `replicas` are included
+    /// as [`NOT_ARRIVED`] if they are *overdue*: they are unusually old, or wait for a member without a link.
     pub(crate) fn recent(
         &self,
         now: Time,
@@ -80,7 +85,8 @@ impl Sampler {
     ) -> Vec<Duration> {
         let mut times = self.results.lock().recent(now);
         let slowest = times.iter().filter(|it| **it != NOT_ARRIVED).max();
-        // Allow twice the slowest recent time, because the confirmation travels as long as the write did.
+        // A sample is old after twice the slowest recent time: the write travels to the peer, and the peer's response
+        // needs as long to come back.
         let overdue_after = slowest.map_or(Duration::ZERO, |it| *it * 2).max(OVERDUE_AGE_MIN);
         for replica in replicas {
             let overdue = replica.convergence.samples.lock().count_overdue(now, overdue_after);
@@ -139,8 +145,9 @@ impl Convergence {
         self.has_arrival_requests.store(true, Ordering::Relaxed);
     }
 
-    /// Takes one sample from the rate limit, a token bucket that holds `BURST` samples. Only called with the shard
-    /// locked.
+    /// Counts one sample against the rate limit, by moving `due_at` one interval later. After an idle time, `due_at`
+    /// lags the present by at most `BURST - 1` intervals, so that up to `BURST` writes in a row are sampled. Only
+    /// called with the shard locked.
     fn use_sample_quota(&self, now: Time, peers: usize) {
         let interval = INTERVAL_MIN.max(INTERVAL_PER_PEER * peers as u32) * self.shards;
         let nanos = |duration: Duration| duration.as_nanos() as u64;
@@ -170,7 +177,7 @@ impl Replica {
         }
     }
 
-    /// Samples a write that the log answers later, if a sample is due.
+    /// If a sample is due, records a write as pending until the log answers it under `token`.
     #[inline]
     pub(in crate::server) fn sample_proposal(&self, shard: &Shard, now: Time, token: Token) {
         if self.is_sample_due(now) {
@@ -178,8 +185,9 @@ impl Replica {
         }
     }
 
-    /// Samples the first write of a batch that the node `router` has routed here, if a sample is due. The write's time
-    /// counts from when the router sent the batch, an estimated half round trip ago.
+    /// In a partitioned cluster, the node `router` has sent this replica a batch of its clients' requests. If a sample
+    /// is due, records the batch's first write as pending. The write counts as issued when `router` sent the batch, an
+    /// estimated half round trip ago.
     pub(super) fn sample_batch(&self, shard: &Shard, now: Time, router: NodeId, batch: &Batch) {
         if self.is_sample_due(now)
             && let Some(call) = batch.calls.iter().position(|it| it.kind == CallKind::Write)
@@ -191,7 +199,8 @@ impl Replica {
         }
     }
 
-    /// Starts the samples of the pending routed writes that these outgoing replies answer.
+    /// Looks through this replica's outgoing replies to routed batches for the outcomes of pending writes. Starts the
+    /// sample of each such write, or records that it was refused.
     pub(super) fn sample_routed(&self, shard: &Shard, routed: &[Outgoing]) {
         if !self.convergence.has_pending.load(Ordering::Relaxed) {
             return;
@@ -200,7 +209,8 @@ impl Replica {
         for Outgoing { to: router, message } in routed {
             let (batch, replies) = match message {
                 Routed::Replies { batch, replies } => (*batch, replies),
-                // The router tries another replica, so this one forgets the batch's pending write.
+                // This replica has declined the batch, and the router will try another one. So forget the batch's
+                // pending write.
                 Routed::Declined { batch, .. } => {
                     samples.lock().drop_routed(*router, |it| it == *batch);
                     continue;
@@ -224,8 +234,8 @@ impl Replica {
         }
     }
 
-    /// Runs in each flush of the shard's output. Records arrivals, opens the samples of the pending writes that the log
-    /// has answered, and answers the arrival requests whose writes have arrived.
+    /// Runs in each flush of the shard's output. Records which writes have arrived, starts the samples of the pending
+    /// writes that the log has answered, and answers the arrival requests whose writes have arrived.
     #[inline]
     pub(in crate::server) fn advance_samples(&self, shard: &mut Shard) {
         let is_strong = shard.mode() == Mode::Strong;
@@ -248,6 +258,7 @@ impl Replica {
         let (now, samples) = (self.host.now(), &self.convergence.samples);
         samples.lock().expire(now);
         self.convergence.arrival_requests.lock().expire(now);
+        // A sample is "open" from its start until it has a result.
         let has_open = samples.lock().has_open();
         if has_open && let Some(guard) = self.try_lock() {
             let linked: BTreeSet<_> = guard.shard().peers().collect();
@@ -270,7 +281,7 @@ impl Replica {
     pub(in crate::server) fn receive_sampling(&self, peer: NodeId, message: Sampling) {
         let now = self.host.now();
         match message {
-            // The response of a peer below wire level 25, which does not say when the write arrived.
+            // The response below wire level 25, which does not say when the write arrived.
             Sampling::Held { id, waited } => self.confirm(id, peer, waited, Duration::ZERO),
             Sampling::Arrived { id, waited, ago } => self.confirm(id, peer, waited, ago),
             Sampling::Watch { id, dot } => {
@@ -285,8 +296,8 @@ impl Replica {
                 } else if self.convergence.arrival_requests.lock().schedule_check()
                     && let Some(replica) = self.this.upgrade()
                 {
-                    // The lock's holder may have checked the requests before this one was added, so check again once it
-                    // unlocks.
+                    // Another thread has the shard's lock, and may have checked the requests before this one was added.
+                    // So check again once it unlocks. `schedule_check` is false if such a check is already scheduled.
                     task::spawn_blocking(move || {
                         let guard = replica.lock();
                         replica.convergence.arrival_requests.lock().begin_check();
@@ -311,7 +322,7 @@ impl Replica {
         self.convergence.has_pending.store(true, Ordering::Relaxed);
     }
 
-    /// Opens the samples of the pending writes that the log has just answered, and records those that failed.
+    /// Starts the samples of the pending writes that the log has just answered, and records those that failed.
     fn start_answered_samples(&self, shard: &mut Shard) {
         let mut samples = self.convergence.samples.lock();
         let answered = shard.answered().iter().filter_map(|(token, outcome)| {
@@ -344,14 +355,14 @@ impl Replica {
         }
     }
 
-    /// Opens the sample of the write `dot`, and sends an arrival request to each linked peer.
+    /// Starts the sample of the write `dot`, and sends an arrival request to each linked peer.
     fn start_sample(&self, shard: &Shard, issued: Time, dot: Dot) {
         let mut members = self.other_members(shard);
         if members.is_empty() {
             return;
         }
-        // A non-voter can get the log's reply before gossip brings it the write. It then awaits its own arrival too,
-        // with a request to itself.
+        // A non-voter can get the log's reply before gossip brings it the write. The sample must then wait for this
+        // replica too, so the replica adds an arrival request from itself.
         let awaited_self = (!shard.holds(dot)).then_some(self.host.id);
         members.extend(awaited_self);
         let (linked, now) = (shard.peers().chain(awaited_self).collect(), self.host.now());
@@ -377,7 +388,7 @@ impl Replica {
         self.convergence.samples.lock().confirm(id, peer, &report, self.host.now());
     }
 
-    /// Responds to the arrival requests whose writes this replica holds.
+    /// Responds to the arrival requests whose writes have arrived at this replica.
     fn answer_arrival_requests(&self, shard: &Shard) {
         let mut arrival_requests = self.convergence.arrival_requests.lock();
         let satisfied = arrival_requests.take_satisfied(|dot| shard.holds(dot));

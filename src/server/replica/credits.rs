@@ -1,8 +1,8 @@
-//! Slows an incoming delta to the pace of the disk, by holding back its *credits*: the messages with which the receiver
+//! Slows an incoming delta to the pace of the disk, by delaying its *credits*: the messages with which the receiver
 //! allows the sender to send the next chunk.
 //!
-//! The alternative, to drop a chunk, would stall the delta for 10 s. It would then be given up, and a full copy would
-//! have to start again.
+//! The alternative, to drop a chunk, would stall the delta for 10 s. The exchange would then be aborted, and if it is a
+//! full copy, it would have to start again.
 
 use super::Replica;
 use crate::lock::Mutex;
@@ -15,8 +15,8 @@ use crate::task;
 pub(super) struct HeldCredits(Mutex<Vec<Send>>);
 
 impl Replica {
-    /// Sends a message. Holds it instead if it is a credit and the disk is behind, or if an earlier message of its
-    /// round is held.
+    /// Sends a message, or delays it until the disk has caught up. A credit is delayed while the disk is behind. So is
+    /// any message that follows a delayed one in the same round, to keep their order.
     pub(super) fn send_paced(&self, send: Send) {
         let Lane::Exchange { round, .. } = send.lane else {
             return self.host.send_or_offload(send);
@@ -30,7 +30,7 @@ impl Replica {
             return self.host.send_or_offload(send);
         }
         held.push(send);
-        // The first held message starts the task that releases all of them.
+        // The first delayed message starts the task that sends all of them.
         if let (1, Some(replica)) = (held.len(), self.this.upgrade()) {
             task::spawn(async move {
                 replica.disk_caught_up().await;

@@ -1,9 +1,9 @@
 //! A node's durability: its journal, the replies that wait for syncs, and refusing writes when the disk fails.
 //!
 //! A shard's records go to the journal before the rest of its output is processed. With [`Durability::Always`] a reply
-//! waits until the journal has synced its write, even if the request was held first, as during a mode switch. The
-//! connection keeps reading meanwhile. With `Durability::Interval` replies do not wait, unless the disk falls behind
-//! the clients (`lag`).
+//! waits until the journal has synced its write. That also applies to a request that is executed late, for example
+//! after waiting for a mode switch. The connection keeps reading meanwhile. With `Durability::Interval` replies do not
+//! wait, unless the disk falls behind the clients (`lag`).
 //!
 //! Peers' writes are synced at the regular interval. Pushes do not wait for a sync, so a peer may receive a write that
 //! this node then loses in a crash. That is safe: this node restarts under a new origin, so it does not reuse the
@@ -16,15 +16,16 @@
 //! until a restart.
 //!
 //! # Snapshots
-//! A snapshot is due when the journal since the last one is larger than the state (half the state on an idle node),
-//! within a minimum and a maximum size. A shortage of disk space can make it due sooner (`compact`). The state is
-//! streamed in slices. Each is copied under the shard's lock in less than a millisecond, unless a single value is
-//! longer than a slice. The consensus records are shared, not copied.
+//! A snapshot is due when the journal has grown, since the last one, by more than the size of the data (half that on an
+//! idle node). That threshold has a minimum and a maximum, and a shortage of disk space can make a snapshot due sooner
+//! (`compact`). The data is streamed in slices. Each is copied under the shard's lock in less than a millisecond,
+//! unless a single value is longer than a slice. The consensus records are reference-counted, and need no copy.
 //!
 //! # Replacing a lost identity
-//! With `--salvage`, a node that has lost its identity continues under a new one. It loads its records, marks them as
-//! damaged, resyncs and votes as a new voter. The new identity is saved only once a snapshot has recorded all that, so
-//! an earlier crash leaves a directory that is still refused.
+//! A node refuses to start on a data directory that has records but has lost its identity. With `--salvage` it
+//! continues under a new identity: it loads its records, marks them as damaged, resyncs and votes as a new voter. The
+//! new identity is saved only once a snapshot has recorded all that. After an earlier crash, the directory still has no
+//! identity, and is refused as before.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,8 +64,8 @@ pub(crate) use open::recover_node;
 
 const _: () = assert!(PIECE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "the journal takes every piece");
 
-/// The share of the memory limit that the records queued for the disk may take, up to `PENDING_BYTES_CROWDED`. The
-/// minimum is one segment's worth, because records pile up while the journal creates its next segment.
+/// The limit on the records that are queued for the disk, as a fraction of the memory limit. `PENDING_BYTES_CROWDED`
+/// caps it. The minimum is one segment's worth, because records pile up while the journal creates its next segment.
 const QUEUE_SHARE: Share = Share { divisor: 16, bytes_min: 8 << 20 };
 
 /// The durable side of a node: one journal for all its replicas, so that one sync serves them all.
@@ -177,7 +178,7 @@ impl Durable {
         self.journal.is_open()
     }
 
-    /// Notifies all waiters and callbacks that the journal's state has changed.
+    /// Notifies everything that waits for the journal that its state has changed, for example from open to full.
     fn on_state_change(&self) {
         self.wake_waiters();
         self.run_callbacks();
@@ -201,7 +202,8 @@ impl Durable {
                 "no space in the data directory: {}, or delete keys at a peer that has space ({reason})",
                 self.space_advice()
             )),
-            // The journal has discarded records or salvaged damage, and resumes once a snapshot has been written.
+            // The journal lacks records, because it has discarded some or has salvaged a damaged file. It resumes once
+            // a snapshot has been written. `is_short` means short of disk space.
             State::CatchingUp => Some(match &*self.snapshot_error.lock() {
                 None => "the data directory is being brought up to date, try again soon".to_owned(),
                 Some(why) if self.is_short() => format!(
@@ -276,16 +278,18 @@ impl Replica {
     /// Whether a peer's message must be dropped because the disk is behind. Gossip rounds and the log's repair bring
     /// its contents again.
     ///
-    /// Messages with writes are dropped at the queue's limit, except for the later chunks of a delta, which `credits`
-    /// slows down instead. Consensus messages are dropped only at twice the limit. A voter that the majority needs
-    /// never gets that far behind, because each slot waits for its sync.
+    /// Messages with writes are dropped once the disk's queue is at its limit. A delta's chunks after the first are
+    /// exempt, because flow control slows their sender instead (`credits.rs`).
+    ///
+    /// Consensus messages are dropped only at twice the limit. That does not stall the log: if a majority needs this
+    /// voter, each slot waits for this voter's sync, so its queue never gets that long.
     pub(super) fn should_drop(&self, message: &Message) -> bool {
         let is_paced = matches!(message, Message::Delta { chunk, .. } if chunk.number > 0);
         message.brings_writes() && !is_paced && self.is_disk_behind()
             || is_consensus(message) && self.is_queue_over(2)
     }
 
-    /// Whether the disk's queue has reached `times` times its limit.
+    /// Whether the journal accepts writes, and the disk's queue has reached `factor` times its limit.
     fn is_queue_over(&self, times: usize) -> bool {
         let bytes_max =
             || times * QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);

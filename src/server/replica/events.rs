@@ -1,4 +1,5 @@
-//! Logs a shard's events, and passes them to the observer, the listeners and the watches.
+//! Logs a shard's events and passes them to the node's configured observer. Also reports the changed keys to the node's
+//! listeners and watches.
 //!
 //! Some variants of `Event` have older names than the glossary's terms. `Rebuilding`, `Refilling` and `Rebuilt` are the
 //! start of a resync, its change to another peer, and the join that ends it. `Filling` and `Filled` are the progress
@@ -96,7 +97,8 @@ impl EventLog {
     pub(super) fn log_notice(&self, notice: Notice) {
         match notice {
             Notice::Info(text) => replica_log!(self, Info, "{text}"),
-            // A decision is logged at the info level even on a partitioned node, unless it is the control shard's.
+            // `Decision` is an automatic decision that affects performance. It bypasses `log`, so that it stays at the
+            // info level on a partitioned node too. Only the control shard's decisions are demoted.
             Notice::Decision(text) if self.id == CONTROL => replica_log!(self, Info, "{text}"),
             Notice::Decision(text) => {
                 let shard =

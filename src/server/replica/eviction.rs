@@ -1,13 +1,14 @@
 //! Evicts keys across a node's data replicas, to keep the node within its memory budget.
 //!
-//! The *limit* is `--max-memory`. Eviction aims at a *target* somewhat below it. The *budget* holds both, with the
-//! policy and the replicas' usage. A *pass* chooses and deletes one batch of keys.
+//! The *limit* is `--max-memory`. Eviction aims at a *target* somewhat below it. The node's `Budget` stores both, with
+//! the policy and the replicas' usage. A *pass* chooses some keys and deletes them.
 //!
 //! A thread that unlocks a replica while the node is over its target evicts before it continues, unless another thread
-//! is doing so. That makes eviction keep pace with the writers. A background task covers an idle node, and exchanges
-//! recently read keys with the peers (`reads`).
+//! is doing so. That makes eviction keep pace with the writers. A background task evicts what is left over, as on a
+//! node that has gone idle. That task also tells the peers which keys were read here, so that LRU eviction spares keys
+//! that are popular at any node (`reads`).
 //!
-//! A pass holds the locks of several replicas. It cannot deadlock, because it waits only briefly for each lock and then
+//! A pass locks several replicas at once. It cannot deadlock, because it waits only briefly for each lock and then
 //! gives up.
 
 use std::sync::atomic::AtomicU64;
@@ -27,14 +28,16 @@ use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::server::host::Host;
 use crate::task;
 
-/// How often the task runs while it has work. It is also the longest delay before peers are told that a key was read.
+/// How often the background task runs while it has work. It is also the longest delay before peers are told that a key
+/// was read.
 const TICK: Duration = Duration::from_millis(20);
 
-/// How many passes a thread makes before it leaves the rest to the task. A pass takes up to a millisecond.
+/// How many passes a thread makes before it leaves the rest to the background task. A pass takes up to a millisecond.
 const PASSES_MAX: usize = 4;
 
-/// After a restart with many keys, those that are popular at the peers look unused here until the peers have reported
-/// their reads. Until then, keys are evicted only above this percentage of the limit.
+/// A node that restarts with many keys does not know which of them its peers read often, and could evict those. So it
+/// postpones eviction until the peers have had time to report their reads, unless its usage exceeds this percentage of
+/// the limit.
 const AWAIT_READ_REPORTS_UP_TO_PERCENT: usize = 150;
 
 /// Evicts keys, and changes the limit and the policy.
@@ -42,10 +45,10 @@ pub(crate) struct Evictor {
     host: Arc<Host>,
     replicas: Arc<Replicas>,
     reads: Reads,
-    /// Its lock also ensures that only one pass runs at a time.
+    /// The randomness for choosing keys. Its lock also ensures that only one pass runs at a time.
     rng: Mutex<fastrand::Rng>,
     evicted: AtomicU64,
-    /// Wakes the task.
+    /// Wakes the background task.
     signal: Signal,
 }
 
@@ -56,7 +59,8 @@ impl Evictor {
         Self { host, replicas: Arc::clone(replicas), reads, rng, evicted, signal }
     }
 
-    /// Starts the task, once the node has its links.
+    /// Starts the background task, and registers the callback with which other threads evict. Call it once the node has
+    /// its links.
     pub(crate) fn start(self: &Arc<Self>) {
         let this = Arc::downgrade(self);
         task::spawn(enforce_budget(this.clone()));
@@ -94,8 +98,8 @@ impl Evictor {
             .for_each(|replica| replica.refresh_memory_usage(&mut replica.lock().data));
     }
 
-    /// Runs up to `PASSES_MAX` passes, unless another thread is evicting. Wakes the task if the node is still over its
-    /// target.
+    /// Runs up to `PASSES_MAX` passes, unless another thread is evicting. Wakes the background task if the node is
+    /// still over its target.
     fn run_passes(&self) {
         let Some(mut rng) = self.rng.try_lock() else { return };
         for _ in 0..PASSES_MAX {
@@ -128,8 +132,8 @@ impl Evictor {
                 }
                 // Over the limit, evict from the replicas that could be locked.
                 None if is_over_limit => {}
-                // Otherwise abandon the pass, because the busy replica may hold the oldest keys. The thread that has
-                // locked it will try again.
+                // Between the target and the limit there is no hurry. Abandon the pass, because the busy replica may
+                // have the best keys to evict. The thread that has locked it will evict when it unlocks.
                 None => return false,
             }
         }

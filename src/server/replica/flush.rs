@@ -2,9 +2,9 @@
 //!
 //! A flush runs under the shard's lock, so it only fills queues. It never waits for the disk or a peer.
 //!
-//! Pushes may be *batched*: the shard holds them back briefly, so that several writes share one message. A flush allows
-//! that if `Output::comes_back` is set, by which the caller promises another flush when the pushes are due
-//! (`Shard::speaks_at`).
+//! The shard may delay its pushes briefly, so that several writes travel in one message. Such pushes are *batched*.
+//! Somebody must then flush again when they are due, at the time that `Shard::speaks_at` returns. The shard therefore
+//! delays pushes only if the caller has promised that second flush, by setting `Output::comes_back`.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -20,40 +20,44 @@ use crate::storage::Position;
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 impl Replica {
-    /// Carries out and empties the output. Returns the journal position that replies to clients must wait for, if any.
+    /// Carries out and empties the output. Returns the position up to which the journal must be durable before clients
+    /// get their replies, if they have to wait.
     pub(crate) fn flush(&self, data: &mut Guarded, now: Time) -> Option<Position> {
+        // In a partitioned cluster, the shard's `ReplicaAgent` may have messages of its own to send.
         let routed = self.complete_output(data, now);
         self.publish_memory(data);
         self.publish_size(data);
         let Guarded { shard, output, placed } = data;
 
         let wait_for = self.append(&mut output.append);
+        // Tell strong mode whether the disk takes writes. `durable` is the node's journal, if it has one.
         let disk = match &self.durable {
             Some(durable) if !durable.is_open() => Disk::Unwritable,
             Some(durable) if durable.is_short() => Disk::LowSpace,
             _ => Disk::Writable,
         };
         shard.run_strong(now, StrongInput::Disk(disk), output);
-        // `placed` is set in a data shard of a partitioned cluster. Otherwise this is the home replica, from which the
-        // links learn the cluster's wire level and whether the node has data.
+        // `placed` has the agent of a partitioned cluster's data shard. Without it, this is the node's home replica,
+        // which tells the network layer the cluster's wire level and whether the node has data.
         if let Some(placed) = placed {
             self.serves_directly.store(placed.serves_directly(shard), Ordering::Release);
         } else {
             self.host.require_level(shard.wire_level());
-            // An empty node may link with any cluster. Mark it as non-empty before a client or peer learns of its first
-            // write.
+            // A node without data may link with any cluster. That must end before a client or peer learns of the node's
+            // first write.
             if let Some(net) = self.host.net.get() {
                 net.record_has_data(|| has_data(shard));
             }
         }
         if self.recorder.is_on() {
-            // A node that `quorumor dev` shows as stopped still runs, but its packets are dropped. Leave its sends out
-            // of its timeline.
+            // The recorder keeps the node's timeline. A node that `quorumor dev` shows as stopped still runs, and only
+            // its packets are dropped. Its timeline must not show those messages as sent.
             let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
             self.recorder.handled(now, shard, sends);
         }
         output.send.drain(..).for_each(|send| self.send_paced(send));
         self.host.send_packets(shard.take_packets());
+        // Update the sampled writes whose convergence time is being measured.
         self.advance_samples(shard);
         // Emit events before the replies, or a client's next command could overtake the notification of its write.
         self.emit_events(shard, now, output.events.drain(..));
@@ -65,25 +69,28 @@ impl Replica {
             self.host.record_losses(shard, lost);
         }
         shard.take_notices().into_iter().for_each(|notice| self.event_log.log_notice(notice));
-        // No Redis listener flushes the batched pushes of a data shard, so its timer must.
+        // A Redis listener calls `flush_pushes_if_due` for the home replica only, so a data shard's timer must send its
+        // batched pushes.
         let timer_sends_pushes = placed.is_some();
         self.deadlines.set(shard.speaks_at(), output.wake.take(), timer_sends_pushes);
         self.sharing.record_flush(wait_for);
         wait_for
     }
 
-    /// Sends the batched pushes and log decisions now.
+    /// Sends the batched pushes now, and the decisions of the replicated log that were delayed in the same way.
     pub(crate) fn flush_pushes(&self) {
         self.lock().send_pushes();
     }
 
-    /// Sends the batched pushes if they are due. Otherwise returns when to call again.
+    /// Sends the batched pushes if they are due. Returns when to call again if they are not due yet, or if the shard is
+    /// locked.
     pub(crate) fn flush_pushes_if_due(&self) -> Option<Instant> {
         let due = self.deadlines.pushes_due()?;
         if due > self.host.now().as_nanos() {
             return self.host.instant(due);
         }
         let Some(guard) = self.try_lock() else { return Some(Instant::now() + RETRY_PAUSE) };
+        // `has_unflushed` forces a flush although nothing has changed, and that flush sends the due pushes.
         let (batches_pushes, has_unflushed) = (false, true);
         guard.finish_batch(batches_pushes, has_unflushed);
         None
@@ -92,6 +99,8 @@ impl Replica {
     /// Sends pub/sub messages to the peers. Batched pushes and log decisions are sent first, so that the messages leave
     /// after the writes that were made before them.
     pub(super) fn send_published(&self, data: &mut Guarded, now: Time, messages: Vec<Published>) {
+        // `is_local` is false in strong mode and during a switch, when earlier writes may be waiting in delayed
+        // decisions.
         if self.deadlines.pushes_due().is_some() || !self.is_local() {
             data.shard.run_strong(now, StrongInput::SendDecisions, &mut data.output);
             data.output.comes_back = false;

@@ -1,23 +1,29 @@
 //! The lock of a replica's shard, and who may hold it.
 //!
-//! A `ShardGuard` holds the lock. Dropping it *flushes* the output of its changes (see `flush`), unlocks, and then
-//! handles the inputs that other threads have left in the *inbox* meanwhile (see `inbox`). A *batch* of clients'
-//! commands may instead *share* the lock: it unlocks without a flush, and one later flush serves several batches (see
-//! `sharing`).
+//! A `ShardGuard` holds the lock, which is exclusive. Changes to the shard collect in its output. Dropping the guard
+//! does three things in order:
+//! 1. It flushes the output: appends the records to the journal, sends the messages and replies (see `flush`).
+//! 2. It unlocks.
+//! 3. It handles the inbox: the inputs that other threads have queued because the shard was locked (see `inbox`).
+//!
+//! A flush per command would be slow. So a batch of clients' commands (`requests::Batch`) may unlock without a flush.
+//! The next batch then adds to the same output, and one later flush serves them all (see `sharing`).
 //!
 //! | Thread | If the shard is locked | Holds the lock for |
 //! |---|---|---|
 //! | Redis event loop | Parks the connection (`sharing`) | Consecutive commands for this shard; it unlocks between two clients once 0.5 ms have passed |
 //! | Callers of `Db` | Back off, then wait | One command |
 //! | Status, backup, snapshots, watches, the placement table | Wait: [`Replica::lock`] | One query, or one slice of a long job |
-//! | Links, timers, the journal | Uses the inbox: [`Replica::handle`] | Its own input, and 1 ms of the inbox |
-//! | QUIC event loop | Always uses the inbox, and drains it in a job | What it has read; `net::watchdog` moves the loop to a new thread if that takes long |
+//! | Links, timers, the journal | Use the inbox: `Replica::handle` | Their own input, and up to 1 ms of queued inputs |
+//! | QUIC event loop | Always queues its inputs, and handles them after its ready tasks | The inputs that it has read; `net::watchdog` moves the loop to a new thread if that takes long |
 //! | A pass of eviction, or a step of a move | Tries for up to 1 ms, then later | That pass or step |
 //!
-//! One command is never interrupted, so a `FLUSHALL` can hold the lock for seconds. That is why nothing that keeps a
-//! link alive waits for the lock. No thread holds it across an `.await` or a disk sync. Eviction holds several shards'
-//! locks, and cannot deadlock because it gives up on a busy one. A local read of named keys normally needs no lock. It
-//! takes the lock if it is slow or races with a write, and such reads alternate with writers (see `turns`).
+//! A command is never interrupted, so a `FLUSHALL` can hold the lock for seconds. That is why nothing that keeps a link
+//! alive waits for the lock. No thread holds it across an `.await` or a disk sync. Eviction locks several shards at
+//! once, but cannot deadlock, because it gives up on a busy one.
+//!
+//! A local read of named keys normally needs no lock. It takes the lock only if it is slow or races with a write, and
+//! then takes turns with the writers (see `turns`).
 //!
 //! As an exception to the table, a Redis event loop waits for the lock in a few commands, such as `KEYS`.
 
@@ -49,12 +55,13 @@ pub struct ShardGuard<'a> {
     /// The time that all changes under this lock see.
     now: Time,
     needs_flush: bool,
-    /// Whether the flush may hold pushes back, to send them together with later ones.
+    /// Whether the shard may delay its pushes at the flush, to send them in one message with later ones.
     batches_pushes: bool,
-    /// The locked state. Use it directly only for changes without output. Others go through `change`.
+    /// The locked state. Change it directly only if that produces no output. Otherwise call `change`, which requests a
+    /// flush.
     pub(crate) data: MutexGuard<'a, Guarded>,
-    /// These two are dropped after the lock, in this order. The cork delays waking other threads for this thread's
-    /// sends until then, so that they do not find the lock still held.
+    /// Fields are dropped in order, so these two are dropped after the unlock. A send normally wakes another thread,
+    /// which would find the lock still held. The `Cork` postpones those wake-ups until it is dropped.
     _cork: Cork,
     _drain: DrainOnDrop<'a>,
 }
@@ -72,8 +79,8 @@ impl Replica {
         Some(ShardGuard::new(self, self.shard.try_lock()?))
     }
 
-    /// Like `try_lock` for a batch: it does not flush the other batches' output, but adds to it. `now` may be slightly
-    /// old.
+    /// Like `try_lock`, for a batch of clients' commands. The output that earlier batches have left stays unflushed,
+    /// and this batch adds to it. `now` may be slightly old.
     #[inline]
     pub(crate) fn try_share(&self, now: Time) -> Option<ShardGuard<'_>> {
         Some(self.shared_guard(self.shard.try_lock()?, now))
@@ -84,10 +91,13 @@ impl Replica {
         self.shared_guard(self.shard.lock(), self.host.now())
     }
 
-    /// Builds a batch's guard. Its time never precedes the time that the shard has already seen.
+    /// Builds the guard for a batch of clients' commands. If `now` is before the shard's latest time, it uses that time
+    /// instead.
     #[inline]
     fn shared_guard<'a>(&'a self, data: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
         let mut guard = ShardGuard::without_flush(self, data, now);
+        // `is_placed` means a data shard of a partitioned cluster. Its inbox may contain routed requests, which this
+        // batch must not overtake.
         if self.is_placed {
             self.handle_queued(&mut guard.data);
         }
@@ -108,7 +118,7 @@ impl Replica {
 }
 
 impl<'a> ShardGuard<'a> {
-    /// Builds a guard, and first flushes the output that batches have left.
+    /// Builds a guard, and first flushes any output that batches of clients' commands have left.
     #[inline]
     pub(super) fn new(replica: &'a Replica, data: MutexGuard<'a, Guarded>) -> Self {
         let mut guard = Self::without_flush(replica, data, replica.host.now());
@@ -118,6 +128,7 @@ impl<'a> ShardGuard<'a> {
 
     #[inline]
     fn without_flush(replica: &'a Replica, mut data: MutexGuard<'a, Guarded>, now: Time) -> Self {
+        // Update the shard's copy of the node's memory limit and usage.
         replica.read_budget(&mut data);
         let (_cork, _drain) = (Cork::new(), DrainOnDrop(replica));
         Self { replica, now, needs_flush: false, batches_pushes: false, data, _cork, _drain }
@@ -144,7 +155,8 @@ impl<'a> ShardGuard<'a> {
         &self.data.shard
     }
 
-    /// Whether this node answers requests locally and at once. That cannot change while the lock is held.
+    /// Whether this node answers requests locally and at once, as `Shard::is_local` says. That cannot change while the
+    /// lock is held.
     pub fn is_direct(&self) -> bool {
         self.data.shard.is_local()
     }
@@ -187,6 +199,7 @@ impl<'a> ShardGuard<'a> {
             return Some(Outcome::failed(Failure::Unwritable(why)));
         }
         let outcome = self.change(|shard, now, output| shard.submit(now, submission, output));
+        // Some writes are sampled, to measure how long they take to reach all members.
         match &outcome {
             Some(Outcome { answer: Err(_), .. }) if is_write => {
                 self.replica.sample_refusal(&self.data.shard, self.now);
@@ -210,14 +223,14 @@ impl<'a> ShardGuard<'a> {
         Some(outcome)
     }
 
-    /// Measures the convergence of a client's write, if a sample is due.
+    /// Starts to measure how long a client's write takes to reach all members, if a sample is due.
     #[inline]
     pub(crate) fn sample(&self, written: Option<Dot>) {
         self.replica.sample_write(&self.data.shard, self.now, written);
     }
 
-    /// Unlocks without a flush. Returns a handle on the batch's unflushed output, if it has any. `earlier` is the
-    /// handle from the batch's previous unlock.
+    /// Unlocks without a flush. Returns a handle with which the batch can make sure later that its output was flushed,
+    /// or `None` if it has no output. `earlier` is the result of the batch's previous call.
     #[inline]
     pub(crate) fn unlock_unflushed(mut self, earlier: Option<Unflushed>) -> Option<Unflushed> {
         std::mem::take(&mut self.needs_flush)
@@ -225,10 +238,12 @@ impl<'a> ShardGuard<'a> {
             .or(earlier)
     }
 
-    /// Like [`Self::finish`] for a batch. `has_unflushed` says that the batch left unflushed output earlier.
+    /// Like `finish`, for a batch of clients' commands. `has_unflushed` says that the batch left unflushed output at an
+    /// earlier unlock.
     ///
-    /// With `batches_pushes`, pushes may wait for later ones, and the caller must call
-    /// [`Replica::flush_pushes_if_due`]. A data shard's timer does that anyway.
+    /// With `batches_pushes`, the shard may delay its pushes, to send them together with later ones. The caller must
+    /// then call `Replica::flush_pushes_if_due`. A data shard of a partitioned cluster may always delay them, because
+    /// its timer sends them.
     pub(crate) fn finish_batch(
         mut self,
         batches_pushes: bool,
@@ -239,7 +254,7 @@ impl<'a> ShardGuard<'a> {
         self.flush()
     }
 
-    /// Makes the flush send all batched pushes and log decisions.
+    /// Makes the flush send all delayed pushes and log decisions.
     pub(crate) fn send_pushes(&mut self) {
         self.change(|shard, now, output| shard.run_strong(now, StrongInput::SendDecisions, output));
     }
@@ -254,7 +269,8 @@ impl<'a> ShardGuard<'a> {
         self.replica.is_short_of_space()
     }
 
-    /// Whether the replica serves requests. A data shard's replica does not while it is moving or catching up.
+    /// Whether the replica serves requests. In a partitioned cluster, a data shard's replica (`placed`) does not while
+    /// it is moving or catching up.
     pub(crate) fn is_serving(&self) -> bool {
         self.data
             .placed
@@ -266,7 +282,7 @@ impl<'a> ShardGuard<'a> {
         if !std::mem::take(&mut self.needs_flush) {
             return None;
         }
-        // `comes_back` lets the shard batch pushes.
+        // `comes_back` is the promise of another flush when the pushes are due. It allows the shard to delay them.
         self.data.output.comes_back = self.batches_pushes;
         self.replica.flush(&mut self.data, self.now)
     }

@@ -1,8 +1,10 @@
 //! Queues the inputs that arrive while their shard is locked, so that their threads need not wait. The thread that
 //! unlocks the shard handles them in order; see `guard`.
 //!
-//! "The event loop" here is the QUIC event loop. It always queues its inputs, and handles them in a *job*, which runs
-//! after its ready tasks and may take any time.
+//! "The event loop" here is the QUIC event loop, whose tasks keep the links alive and so must stay short. These tasks
+//! never handle an input themselves. They queue it, and schedule a *job* (`net::spawn_job`) to handle the queue. A job
+//! runs on the loop's thread but outside any task, and may take long: if it does, `net::watchdog` moves the loop to a
+//! new thread.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
@@ -18,11 +20,11 @@ use crate::protocol::message::Published;
 use crate::server::host::wall;
 use crate::task;
 
-/// The most bytes of peers' messages and pub/sub messages that wait: a few of the largest. Further ones are dropped, as
-/// a link with a full queue would drop them.
+/// The limit on the queued bytes of peers' messages and pub/sub messages. It leaves room for a few of the largest.
+/// Further ones are dropped, as a link with a full queue would drop them.
 const BYTES_MAX: usize = 256 << 20;
 
-/// How long a thread handles others' inputs before it leaves the rest to a thread of the blocking pool.
+/// How long a thread handles queued inputs before it leaves the rest to a thread of the blocking pool.
 const DRAIN_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// An entry of the inbox. `Agent` is an input of the `ReplicaAgent`, which a data shard has in a partitioned cluster.
@@ -35,10 +37,11 @@ enum Work {
 
 #[derive(Default)]
 pub(super) struct Inbox {
-    /// Each input with the bytes that it counts for.
+    /// The queue. Each input comes with the number of bytes that it counts towards `BYTES_MAX`.
     inputs: Mutex<VecDeque<(usize, Work)>>,
     /// The length of `inputs`, readable without its lock.
     count: AtomicUsize,
+    /// The sum of the bytes in `inputs`.
     bytes: AtomicUsize,
     /// How many inputs have ever left the queue.
     taken: AtomicUsize,
@@ -47,8 +50,8 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    /// Whether an input that was queued at the last call is still waiting. `enqueued_before` carries the number of inputs
-    /// ever queued from one call to the next.
+    /// Whether an input that was already queued at the previous call is still waiting. A timer calls this to notice a
+    /// busy shard. The caller keeps `enqueued_before` between calls; it stores how many inputs had ever been queued.
     pub(super) fn is_held_up(&self, enqueued_before: &mut usize) -> bool {
         let (inputs, taken) = (self.inputs.lock(), self.taken.load(Ordering::Relaxed));
         let enqueued_at_last_call = std::mem::replace(enqueued_before, taken + inputs.len());
@@ -88,8 +91,9 @@ impl Replica {
         ShardGuard::new(self, data)
     }
 
-    /// Handles the inputs that are in the inbox now. A batch calls this before it uses a data shard, because those
-    /// inputs may be routed requests, which the batch's requests must not overtake.
+    /// Handles the inputs that are in the inbox now. A thread calls this before it runs clients' commands directly on a
+    /// data shard. The inbox may contain earlier requests that came through the shard's route, and the commands must
+    /// not overtake them.
     #[inline]
     pub(super) fn handle_queued(&self, data: &mut Guarded) {
         for _ in 0..self.inbox.count.load(Ordering::SeqCst) {
@@ -109,7 +113,7 @@ impl Replica {
         self.handle_or_enqueue(Work::Agent(event));
     }
 
-    /// Sends pub/sub messages to all peers, behind the writes so far. Never waits for the lock.
+    /// Sends pub/sub messages to all peers, after the writes that were made before them. Never waits for the lock.
     pub(crate) fn publish(&self, messages: Vec<Published>) {
         self.handle_or_enqueue(Work::Publish(messages));
     }
@@ -123,8 +127,9 @@ impl Replica {
         {
             return self.process(&mut guard.data, input);
         }
-        // Other inputs count as 0 bytes, and are never dropped. That includes routed batches: nothing would resend
-        // them, and their senders bound their size.
+        // Only peers' messages and pub/sub messages count towards the limit. Other inputs count as 0 bytes, and are
+        // never dropped. That includes batches of routed requests: nothing would resend them, and their senders bound
+        // their size.
         let bytes = match &input {
             Work::Shard(Input::Message(_, envelope)) => envelope.message.bytes(),
             Work::Publish(messages) => messages.iter().map(Published::bytes).sum(),
@@ -137,7 +142,8 @@ impl Replica {
         self.drain_inbox();
     }
 
-    /// Handles the queue, unless another thread has the lock and will do that.
+    /// Handles the queue, unless another thread has the lock and will do that when it unlocks. On the event loop, this
+    /// only schedules a job for it.
     pub(super) fn drain_inbox(&self) {
         if !net::is_event_loop() {
             return self.drain(0);
@@ -147,17 +153,19 @@ impl Replica {
         {
             net::spawn_job(move || {
                 replica.inbox.has_job.store(false, Ordering::SeqCst);
-                // The event loop handles all inputs that it has read. That slows it to the shard's pace, and applies
-                // backpressure to peers.
+                // Try to handle all inputs that are queued by now on this thread. Meanwhile the event loop reads no
+                // packets, so peers cannot send faster than the shard works.
                 replica.drain(replica.inbox.count.load(Ordering::SeqCst));
             });
         }
     }
 
-    /// Handles the queued inputs for `DRAIN_TIME_MAX`, and then passes the rest to a thread of the blocking pool.
+    /// Handles the queued inputs for up to `DRAIN_TIME_MAX`, and then passes the rest to a thread of the blocking pool.
+    /// Returns early if another thread has the lock.
     ///
-    /// `own_inputs` is how many inputs the event loop wants to handle itself. Until those are done, the time limit is
-    /// `WATCH_INTERVAL` instead, after which the watchdog could replace the event loop's thread.
+    /// `event_loop_inputs` is how many inputs the event loop's job should handle itself, and 0 for other callers. Until
+    /// that many are done, the time limit is the longer `WATCH_INTERVAL`. Going on beyond that could make the watchdog
+    /// replace the event loop's thread.
     fn drain(&self, mut own_inputs: usize) {
         let mut began = None;
         loop {
@@ -170,8 +178,11 @@ impl Replica {
                 return self.evict_if_due();
             }
             let Some(mut data) = self.shard.try_lock() else { return };
+            // Clients' replies may be waiting for output that was left unflushed (see `sharing`). Flush it before any
+            // work that may take long.
             self.flush_others(&mut data, None);
             self.read_budget(&mut data);
+            // The `Cork` defers wake-ups of other threads until it is dropped, after the unlock.
             let cork = Cork::new();
             let began = *began.get_or_insert_with(Instant::now);
             while let Some(input) = self.inbox.pop() {
@@ -212,7 +223,7 @@ impl Replica {
         {
             self.recorder.received(now, *peer, &envelope.message);
         }
-        // Refresh a wake-up's time, since it may have waited in the inbox.
+        // A timer's input carries the wall-clock time. Read that again, since the input may have waited in the inbox.
         let input = if let Input::Wake(_) = input { Input::Wake(wall()) } else { input };
         let Guarded { shard, output, .. } = &mut *data;
         shard.handle(now, input, output);

@@ -23,7 +23,7 @@ use crate::server::host::{Host, wall};
 use crate::server::rpc::watch::Query;
 use crate::task;
 
-/// A step of the wall clock counts only above this size. A smaller one moves an expiry too little to matter to a watch.
+/// A jump of the wall clock counts only above this size. A smaller one moves an expiry too little to matter to a watch.
 const CLOCK_STEP_MILLISECONDS: u64 = 1_000;
 
 /// The home replica, and the replicas that hold user keys.
@@ -125,8 +125,9 @@ impl Replicas {
         }
     }
 
-    /// Alerts watches to changes that come without a write: an outage, or a step of the wall clock. `reading` holds
-    /// both clocks as of the last call, and is updated.
+    /// Alerts watches to what no write tells them: that the node does not serve, or that the wall clock has jumped,
+    /// which changes which keys have expired. `last_clocks` has the monotonic and the wall clock as of the last call,
+    /// and is updated.
     pub(crate) fn alert_watches(&self, reading: &mut (Instant, WallTime), is_serving: bool) {
         let queues = &self.home.host.change_queues;
         let (last_instant, last_wall) = *reading;

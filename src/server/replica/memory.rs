@@ -1,7 +1,10 @@
-//! Connects a data replica to the node's memory budget: passes the budget to the shard, and publishes the shard's
-//! usage.
+//! Connects a data replica to the node's memory budget.
 //!
-//! The control shard publishes no usage, and is not counted.
+//! All data replicas of a node count against one memory limit. The budget (`host.memory`) has that limit, the eviction
+//! policy and the sum of the replicas' usage. Each replica passes the budget to its shard. It also *publishes* the
+//! shard's usage: it stores that in `published_usage`, and updates the sum by the difference.
+//!
+//! The control shard is not counted, so its `published_usage` is `None`.
 
 use super::{Guarded, Replica};
 use crate::protocol::lifecycle::budget::Usage;
@@ -15,13 +18,15 @@ impl Replica {
             .unwrap_or_default()
     }
 
-    /// Sets the node's limit under this replica's lock. The other replicas update their usage with their next output.
+    /// Sets the node's memory limit, while the caller has this replica locked. The other replicas update their usage
+    /// when they next process their shard's output.
     pub(in crate::server) fn limit_memory(&self, data: &mut Guarded, limit: Option<usize>) {
         self.host.limit_memory(limit);
         self.refresh_memory_usage(data);
     }
 
-    /// Publishes the current usage. A flush does that too, so this is for callers that have no output to flush.
+    /// Passes the budget to the shard and publishes its current usage. Flushing the shard's output also publishes the
+    /// usage, so this is for callers that have no output to flush.
     pub(in crate::server) fn refresh_memory_usage(&self, data: &mut Guarded) {
         self.read_budget(data);
         data.shard.set_now(self.host.now());
@@ -50,6 +55,7 @@ impl Replica {
         let (memory, Some(published_usage)) = (&self.host.memory, &self.published_usage) else {
             return;
         };
+        // `placed` is set in a partitioned cluster, where a replica may be moving in or out, or already deleted.
         let new = match &data.placed {
             Some(placed) if placed.is_deleted() => Usage::default(),
             _ if !memory.is_limited() => return,
@@ -61,7 +67,7 @@ impl Replica {
         }
     }
 
-    /// Evicts if the node is over its target. Call it after unlocking the shard.
+    /// Evicts keys if the node's memory use is above the eviction target. Call it after unlocking the shard.
     #[inline]
     pub(super) fn evict_if_due(&self) {
         if self.published_usage.is_some() {

@@ -1,7 +1,11 @@
 //! A replica: one node's copy of one shard, with its lock, journal and timer. `list` has all replicas of a node.
 //!
-//! A replica is *placed* if it is a data shard of a partitioned cluster; comments call it a *data shard* for short. The
-//! other kind is the node's *home* replica: the only shard, or the control shard.
+//! There are two kinds of replica. Every node has one *home* replica: the only shard, or in a partitioned cluster the
+//! control shard. A partitioned node also has replicas of *data shards*. The code calls those *placed*, because the
+//! placement table assigns them to nodes.
+//!
+//! To *flush* a replica is to carry out its shard's output: append the records to the journal, send the messages and
+//! deliver the replies.
 //!
 //! Start with `guard`, which has the rules of the lock, and then read `inbox` and `flush`.
 
@@ -57,37 +61,45 @@ use crate::protocol::shard::Shard;
 use crate::protocol::store::{Limit, Reader};
 use crate::task;
 
-/// The state that a node has for each shard that it holds.
+/// One node's copy of one shard, with everything that the server needs to run it.
 pub(crate) struct Replica {
     pub(crate) id: ShardId,
     /// Reads the store without the shard's lock.
     pub(crate) reader: Reader,
     /// The node's journal; `None` without a data directory.
     pub(crate) durable: Option<Arc<Durable>>,
+    /// The work, such as replies to clients, that waits until this replica's records are durable.
     unsynced: Unsynced,
-    /// This replica's last published share of the next snapshot's size.
+    /// This replica's estimated bytes in the next snapshot, as last added to the journal's total.
     snapshot_bytes: AtomicU64,
     pub(crate) host: Arc<Host>,
-    /// The mailboxes for replies to requests other than tasks.
+    /// Delivers the shard's later replies to their callers. It is for requests other than tasks, such as an operator's.
     replies: Mailboxes<Reply>,
     /// Notified after each message of a peer, which may have brought writes.
     message_received: Signal,
     /// Whether it is a data shard of a partitioned cluster.
     pub(crate) is_placed: bool,
-    /// Access it through `lock` or `handle`, which keep the rules in `guard`.
+    /// The shard behind its lock. Access it through `lock` or `handle`, which follow the rules in `guard`.
     shard: Mutex<Guarded>,
+    /// The inputs that have arrived while the shard was locked.
     inbox: Inbox,
+    /// The credits that this replica delays while its disk is behind. A credit lets a delta's sender send the next
+    /// chunk.
     credits: credits::HeldCredits,
-    /// The output that batches of commands have left unflushed.
+    /// Tracks the output that clients' commands have left for one common flush, and the Redis event loops that wait for
+    /// the lock.
     sharing: Sharing,
-    /// Whether a writer or a slow read gets the lock next.
+    /// Decides whether a writer or a slow read gets the lock next.
     pub(crate) turns: turns::Turns,
-    /// [`Placed::serves_directly`] as of the last flush.
+    /// A copy of [`Placed::serves_directly`] as of the last flush, which can be read without the lock.
     serves_directly: AtomicBool,
     /// This replica's part of the node's memory usage; `None` in the control shard.
     published_usage: Option<Mutex<Usage>>,
+    /// When the shard's timers are due.
     deadlines: Deadlines,
+    /// Writes the log lines about this replica.
     event_log: EventLog,
+    /// Samples how long this replica's writes take to reach the peers.
     convergence: Convergence,
     /// Records the dashboard's timeline.
     recorder: Recorder,
@@ -95,16 +107,17 @@ pub(crate) struct Replica {
     this: Weak<Self>,
 }
 
-/// The state behind a replica's lock: the shard, and the output that its inputs share.
+/// The state behind a replica's lock: the shard, and the output that has accumulated since the last flush.
 pub(crate) struct Guarded {
     pub(crate) shard: Shard,
     pub(crate) output: Output,
-    /// Present in a data shard of a partitioned cluster.
+    /// The agent that executes routed requests and moves. Present only in a data shard of a partitioned cluster.
     pub(crate) placed: Option<Placed>,
 }
 
 impl Replica {
-    /// Wraps a launched shard. The output in `data` is flushed with the first input.
+    /// Wraps a shard that has just been started. Any output that `data` already contains is flushed with the first
+    /// input.
     pub(crate) fn new(
         host: Arc<Host>,
         mut data: Guarded,
@@ -115,6 +128,8 @@ impl Replica {
         let is_placed = data.placed.is_some();
         let holds_user_keys = id != CONTROL;
         if holds_user_keys {
+            // The overlay is the gossip topology that an experiment may prescribe. Losses are the writes that lose a
+            // conflict.
             data.shard.use_overlay(host.overlay.clone());
             data.shard.record_losses();
         }
@@ -151,7 +166,8 @@ impl Replica {
         replica
     }
 
-    /// Starts the tasks of the journal, which end with this replica. For the home replica only.
+    /// Starts the journal's background tasks, which end with this replica. Call it only on the home replica, because
+    /// all replicas of a node use one journal.
     pub(crate) fn start_journal(&self) {
         if let Some(durable) = &self.durable {
             let weak = || self.this.clone();
@@ -228,8 +244,9 @@ impl Replica {
         self.durable.as_ref().is_none_or(|it| it.is_open()) && self.host.is_serving()
     }
 
-    /// Returns why clients' writes are refused, if they are. Unlike `refuses_writes`, it also covers a node that is
-    /// being closed, and is cheap while writes are accepted.
+    /// Returns the reason why clients' writes are refused, if they are. `refuses_writes` supplies that reason, but may
+    /// have none for a node that is being closed. This function adds one for that case, and is cheap while writes are
+    /// accepted.
     #[inline]
     pub(crate) fn unwritable(&self) -> Option<String> {
         (!self.takes_writes())
@@ -266,7 +283,8 @@ impl Replica {
         self.state().is_resyncing
     }
 
-    /// Whether the replica answers requests locally and at once: in eventual mode, unless a switch is in progress.
+    /// Whether the replica is in the service state `Local`, in which it answers requests by itself and at once. That is
+    /// its normal state in eventual mode.
     #[inline]
     pub(crate) fn is_local(&self) -> bool {
         self.state().service == ServiceState::Local

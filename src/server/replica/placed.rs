@@ -1,5 +1,8 @@
-//! Drives the `ReplicaAgent` of a *placed* replica, which is a data shard of a partitioned cluster. The agent executes
-//! the batches that are routed to the replica, and carries out its moves. It runs under the shard's lock.
+//! Drives the `ReplicaAgent` of a data shard's replica in a partitioned cluster. The code calls such a replica
+//! *placed*, because the placement table decides which nodes have one.
+//!
+//! The agent executes the batches of requests that nodes route to the replica, and carries out the replica's moves. It
+//! has no I/O, so this file calls it under the shard's lock and sends its messages.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -14,7 +17,7 @@ use crate::protocol::time::Time;
 use crate::server::host::wall;
 use crate::storage::Position;
 
-/// Sends an agent's messages, which may be for this node.
+/// Sends an agent's messages. The receiver may be this node itself.
 pub(crate) trait Outbox: Send + Sync {
     fn send(&self, to: NodeId, shard: ShardId, message: Message);
 }
@@ -40,15 +43,17 @@ impl Placed {
         !self.is_deleted && self.agent.is_serving()
     }
 
-    /// Whether the node's clients may use the shard directly, without a routed batch.
+    /// Whether the node's clients may execute commands on the shard themselves, instead of sending them through its
+    /// route.
     pub(crate) fn serves_directly(&self, shard: &Shard) -> bool {
         !self.is_deleted && self.agent.serves_directly(shard)
     }
 }
 
 impl Replica {
-    /// Reconciles the replica with the placement table. The agent may propose changes to the table in `draft`. Returns
-    /// whether to keep or delete the replica, or `None` if its lock is busy.
+    /// Lets the agent bring the replica in line with the placement table. `draft` is the node's pending edit of that
+    /// table, to which the agent may add changes. Returns whether to keep or delete the replica, or `None` if its lock
+    /// is busy.
     pub(crate) fn reconcile(&self, draft: &mut Draft) -> Option<ReplicaDisposition> {
         let mut guard = self.try_lock_briefly()?;
         let (data, now) = (&mut *guard.data, self.host.now());
@@ -66,10 +71,12 @@ impl Replica {
         Some(disposition)
     }
 
-    /// Passes a link change or a routed message to the agent, and flushes the output.
+    /// Passes the agent a link that went up or down, or a routed message, and flushes the output.
     pub(crate) fn handle_agent_event(&self, data: &mut Guarded, now: Time, event: Event) {
-        // The pushes of a routed batch may wait for later ones (`comes_back`). The replica's timer sends them.
+        // For a routed batch, `comes_back` allows the shard to delay its pushes and send them together with later ones.
+        // The replica's timer sends them when they are due.
         data.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
+        // Update the measurements of how long writes take to converge.
         match &event {
             Event::LinkDown(peer) => self.convergence.peer_lost(*peer),
             Event::Message(router, Message::Batch(batch)) => {
@@ -81,15 +88,17 @@ impl Replica {
         self.flush(data, now);
     }
 
-    /// Completes the shard's output before a flush. Returns the agent's outgoing messages, if the replica has an agent.
+    /// Completes the shard's output before a flush, with `Shard::finish`. If the replica has an agent, the agent makes
+    /// that call, and this returns the messages that the agent wants to send.
     pub(crate) fn complete_output(&self, data: &mut Guarded, now: Time) -> Vec<Outgoing> {
         let Some(routed) = self.with_agent(data, now, ReplicaAgent::finish) else {
             data.shard.finish(now, &mut data.output);
             return Vec::new();
         };
         data.output.comes_back = false;
-        // A deleted replica's shard must not write or send anything more. The agent's messages still go out, except for
-        // those that confirm a durable copy.
+        // A deleted replica's shard must not write or send anything more, so discard its output and the outcomes of its
+        // queued tasks (`answered`). The agent's messages still go out, except for those that confirm a durable copy
+        // (`needs_sync`).
         if data.placed.as_ref().is_some_and(|placed| placed.is_deleted) {
             data.output.clear();
             data.shard.answered().clear();
@@ -98,8 +107,10 @@ impl Replica {
         routed
     }
 
-    /// Sends the agent's messages: at once, or when the journal is durable up to `wait_for`. A message that vouches for
-    /// a durable copy (`needs_sync`) waits for a sync of all of the replica's records instead.
+    /// Sends the agent's messages when the journal is durable up to `wait_for`, or at once if that is `None`.
+    ///
+    /// A message that confirms a durable copy (`needs_sync`) waits until all of the replica's records are durable
+    /// instead. If the sync fails, that message is dropped, and replies to clients report an unknown outcome.
     pub(crate) fn send_routed(
         &self,
         placed: &Placed,
@@ -127,7 +138,8 @@ impl Replica {
         }
     }
 
-    /// Calls `run` with the agent and its view of the replica. Returns `None` if the replica has no agent.
+    /// Calls `run` with the agent and a `Step`: the shard, its output, the time and the state of the node's disk.
+    /// Returns `None` if the replica has no agent.
     #[inline]
     fn with_agent<T>(
         &self,
@@ -137,6 +149,7 @@ impl Replica {
     ) -> Option<T> {
         let Guarded { shard, output, placed } = data;
         let agent = &mut placed.as_mut()?.agent;
+        // The reasons, if any, why all writes are refused, and why writes that add data are refused.
         let (refusal, shortage) = (self.unwritable(), self.shortage());
         let is_stopping = refusal.is_some() && !self.host.is_serving();
         Some(run(

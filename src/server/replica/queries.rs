@@ -32,8 +32,8 @@ use crate::storage::Position;
 /// How long to wait for the shard's reply. It exceeds all of the shard's own timeouts.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How often `await_dot` checks without being woken, because a write that is applied from the log arrives without a
-/// message.
+/// How often `await_dot` checks without being woken. Only a peer's message wakes it, but a write can also be applied
+/// from the log at another time.
 const ARRIVAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many unread answers a query buffers: a few per peer.
@@ -116,7 +116,8 @@ impl Replica {
         self.complete(outcome, position, Some(mailbox)).await
     }
 
-    /// Returns the known outcome, or else the one from the mailbox, once the journal is durable up to `position`.
+    /// Returns a task's outcome once the journal is durable up to `position`. `known` is the outcome if the shard has
+    /// returned it at once. Otherwise this waits for it at `mailbox`.
     pub(crate) async fn complete(
         &self,
         known: Option<Outcome>,
@@ -163,9 +164,11 @@ impl Replica {
         }
     }
 
-    /// Returns whether each origin's writes in `vector` were confirmed by some peer in time. If eager pushes are off,
-    /// it first starts a round to send them. A node calls this before it stops or leaves. `deadline` is called anew for
-    /// each origin.
+    /// Waits until peers have a copy of the writes in `vector`, before this node stops or leaves. For each origin, one
+    /// peer must confirm that it has all of them. Returns false if that does not happen in time. `deadline` is called
+    /// anew for each origin.
+    ///
+    /// If eager pushes are off, this first starts a round to send the writes.
     pub(crate) async fn is_copied(
         &self,
         vector: &VersionVector,
@@ -249,7 +252,8 @@ impl Replica {
         [own].into_iter().chain(others).collect()
     }
 
-    /// Polls the peers' summaries until all agree with this node's, or until the deadline.
+    /// Polls the peers until all have the same data as this node, or until the deadline. It compares their summaries:
+    /// the hash of the version vector, and the fingerprint.
     pub(crate) async fn agreement(&self, deadline: Instant) -> Agreement {
         let mailbox = self.replies.open(ANSWERS_MAX);
         let mut summaries: BTreeMap<NodeId, _> = BTreeMap::new();

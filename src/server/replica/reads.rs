@@ -28,12 +28,13 @@ pub(crate) const EXCHANGE: u64 = URGENT_EXCHANGE - 2;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const SUBSCRIPTION_TIME: Duration = Duration::from_secs(5);
 
-/// The bytes of keys in one report. The replicas share them, but each gets at least `SHARD_BYTES_MIN`.
+/// The bytes of keys in one report. They are divided equally among the node's replicas, but each replica gets at least
+/// `SHARD_BYTES_MIN`.
 const REPORT_BYTES: usize = 64 << 10;
 const SHARD_BYTES_MIN: usize = 1 << 10;
 
-/// If a node is filled above this percentage of its limit when it first subscribes, as after a restart, it delays
-/// eviction until the peers' first reports.
+/// A node that has just restarted has its keys, but does not know which of them are popular. If its memory use exceeds
+/// this percentage of its limit when it first subscribes, it delays eviction until the peers' first reports are due.
 const AWAIT_REPORTS_ABOVE_PERCENT: usize = 50;
 
 /// The messages of this exchange. They need a link of wire level 22.
@@ -127,7 +128,8 @@ impl Reads {
             let is_wanted =
                 subscribers.values().any(|(wanted, _)| wanted.binary_search(&replica.id).is_ok());
             replica.reader.track_usage((is_wanted || budget.policy.is_lru()).then_some(now));
-            // The argument is the room for the next report, so a shard without subscribers queues no more keys.
+            // The argument limits the bytes of keys that the store queues for the next report. It is 0 for a shard
+            // without subscribers, which then queues no more keys.
             let keys = replica.reader.take_reads(if is_wanted { bytes_per_shard } else { 0 });
             reads.extend((!keys.is_empty()).then_some((replica.id, keys)));
         }

@@ -16,7 +16,7 @@ use crate::protocol::shard::narration::{Narration, Position, Slot, identity};
 use crate::protocol::time::Time;
 use crate::server::rpc::timeline::{Note, Timeline};
 
-/// How long recording continues after the last request: enough to change tabs.
+/// How long recording continues after a viewer's last request: enough to change tabs.
 const LEASE: Duration = Duration::from_secs(15);
 
 /// How far back the notes reach, and how many are kept: about 2 MB.
@@ -67,13 +67,15 @@ impl Recorder {
         let recording = recording.get_or_insert_with(|| Recording::new(now));
         self.is_on.store(true, Ordering::Relaxed);
         recording.ends_at = now + LEASE;
-        // `None` for a new viewer, or for a cursor that is ahead of this recording.
+        // How many notes the viewer has not read. `None` for a new viewer, or for a cursor that is ahead of this
+        // recording.
         let unread = cursor.and_then(|cursor| recording.cursor.checked_sub(cursor));
         let misses_notes =
             unread.is_none_or(|unread| unread > recording.notes.len().min(notes_max) as u64);
         let cursor_before = recording.cursor;
-        // The rate limit may have skipped the last change of position, so check for one now. For a viewer that misses
-        // notes, forget the last position: it is then recorded again, with all of the latest log slots.
+        // The rate limit may have dropped the last change of position, so check for one now. A viewer that misses notes
+        // needs the position in full. Forgetting the last one makes `record_position` add it again, with all of the
+        // latest log slots.
         recording.position.take_if(|_| misses_notes);
         recording.record_position(now, shard);
         let count = unread.unwrap_or(u64::MAX).saturating_add(recording.cursor - cursor_before);
@@ -107,7 +109,8 @@ impl Recorder {
         }
     }
 
-    /// Calls `write` unless the rate limit is reached. Ends the recording instead if its lease has expired.
+    /// Calls `write` unless the rate limit is reached. Ends the recording instead if no viewer has asked for
+    /// `RECORDING_TIME`.
     fn record(&self, now: Time, write: impl FnOnce(&mut Recording)) {
         let mut recording = self.recording.lock();
         recording.take_if(|recording| recording.ends_at <= now);
@@ -174,7 +177,7 @@ mod tests {
     use crate::protocol::message::RoundId;
 
     /// Floods the recorder with twice `RATE_MAX` messages a second. The notes stay within the rate and size limits, and
-    /// are freed when the lease ends.
+    /// are freed after `RECORDING_TIME` without a viewer.
     #[test]
     fn recording_is_bounded_and_ends_with_its_viewer() {
         let (recorder, shard) =

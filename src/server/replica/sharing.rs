@@ -1,11 +1,14 @@
-//! Lets batches of clients' commands share a shard's lock and its flushes.
+//! Lets one flush of a shard serve the commands of several threads, and lets Redis event loops wait for the shard's
+//! lock without blocking.
 //!
-//! Normally each unlock *flushes* the shard's output: it appends the records to the journal and sends the messages. A
-//! batch may instead unlock between two commands without a flush, which saves a message and a journal append per
-//! command. Other batches then add to the same output, and one flush serves all. Any other holder of the lock flushes
-//! first.
+//! Normally each unlock *flushes* the shard's output: it appends the records to the journal and sends the messages.
+//! That would cost an append and a message per command. So a thread that executes a series of clients' commands (a
+//! `requests::Batch`) may unlock between two of them without a flush. If another batch then takes the lock, it adds to
+//! the same output, and the next flush serves both. The lock is always exclusive; "sharing" refers to that output. A
+//! thread that takes the lock for anything else flushes first.
 //!
-//! A Redis event loop normally does not wait for the lock. It registers a waker, and serves its other connections.
+//! A Redis event loop that finds the shard locked normally does not block. It registers a waker for the next unlock,
+//! and serves its other connections meanwhile.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::task::Waker;
@@ -20,16 +23,17 @@ use crate::storage::Position;
 pub(super) struct Sharing {
     /// How many batches have left output that is not flushed.
     unflushed_batches: AtomicUsize,
-    /// How often such output was flushed.
+    /// How many flushes have included output that a batch had left.
     flushes: AtomicU64,
-    /// The highest journal position that the replies of such output had to wait for.
+    /// The highest journal position that any of those flushes has returned. A batch's replies wait until the journal is
+    /// durable up to there, because another thread may have flushed its output.
     wait_position: AtomicU64,
     wakers: Mutex<Vec<Waker>>,
     has_wakers: AtomicBool,
 }
 
-/// A handle on a batch's unflushed output: the count of flushes when the batch left it. Once the count has risen, that
-/// output is flushed.
+/// A handle on the output that a batch has left unflushed: the value of `Sharing::flushes` at that time. Once the
+/// counter has risen, the output has been flushed.
 #[derive(Clone, Copy)]
 pub(crate) struct Unflushed(u64);
 
@@ -50,7 +54,8 @@ impl Sharing {
         output.is_some_and(|Unflushed(flushes)| flushes == self.flushes.load(Ordering::Acquire))
     }
 
-    /// Records a flush of the shard, which covers the output of all batches.
+    /// Records a flush of the shard, which includes the output of all batches. `wait_for` is the journal position that
+    /// must be durable before their replies are sent.
     #[inline]
     pub(super) fn record_flush(&self, wait_for: Option<Position>) {
         if self.unflushed_batches.load(Ordering::Relaxed) > 0 {
@@ -72,9 +77,9 @@ impl Sharing {
 }
 
 impl Replica {
-    /// Flushes the unflushed output of all batches, unless the caller's `own` is the only one. Call it before any work
-    /// that may take long, because the other batches' replies wait for the flush. Returns the journal position that
-    /// replies must wait for.
+    /// Flushes the shard if any other batch has left output in it. `own` is the handle on the caller's own unflushed
+    /// output, which alone causes no flush. Call it before any work that may take long, because the other batches'
+    /// replies wait for the flush. If it flushes, returns the journal position that replies must wait for.
     #[inline]
     pub(crate) fn flush_others(
         &self,
@@ -87,7 +92,8 @@ impl Replica {
     }
 
     /// Flushes a batch's output, or waits until another thread has done so. Returns the journal position that the
-    /// batch's replies must wait for, unless it is durable already.
+    /// batch's replies must wait for, unless it is durable already. With `may_delay_pushes`, the shard may delay its
+    /// pushes to combine them with later ones (see `ShardGuard::finish_batch`).
     pub(crate) fn ensure_flushed(
         &self,
         output: Unflushed,
@@ -104,7 +110,8 @@ impl Replica {
             .filter(|it| *it > self.durable_position())
     }
 
-    /// Registers `waker` for the shard's next unlock. The caller must try the lock once more afterwards.
+    /// Registers `waker` for the shard's next unlock. The caller must try the lock once more afterwards, because the
+    /// shard may have been unlocked just before the registration.
     pub(crate) fn wake_when_unlocked(&self, waker: &Waker) {
         let mut wakers = self.sharing.wakers.lock();
         if !wakers.iter().any(|it| it.will_wake(waker)) {

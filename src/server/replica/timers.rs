@@ -22,8 +22,8 @@ const ROUND_TRIP_INTERVAL: Duration = transfer::TICK;
 /// The longest wait that uses the precise timer. A longer wait uses the coarse `Alarm`, and may end a millisecond late.
 const FINE_WAIT_MAX: Duration = Duration::from_millis(5);
 
-/// A shard's deadlines, in nanoseconds of the host's clock. Each flush sets them, and [`run_timer`] and the listeners
-/// read them without the shard's lock.
+/// A shard's deadlines, in nanoseconds of the host's clock. They are set whenever the shard's output is processed.
+/// [`run_timer`] and the Redis listeners read them without the shard's lock.
 pub(super) struct Deadlines {
     /// When the shard wants to be woken.
     wake_at: AtomicU64,
@@ -41,8 +41,10 @@ impl Deadlines {
         }
     }
 
-    /// Replaces both deadlines, and interrupts the timer if it would sleep too long. With `timer_sends_pushes`, the
-    /// timer also fires when the pushes are due.
+    /// Replaces both deadlines, and interrupts the timer if it would sleep too long.
+    ///
+    /// Normally a Redis listener sends the batched pushes when they are due. No listener does that for a data shard of
+    /// a partitioned cluster, so there `timer_sends_pushes` is set, and the timer fires for them too.
     #[inline]
     pub(super) fn set(
         &self,
@@ -72,10 +74,14 @@ impl Deadlines {
 
 /// Wakes the shard at the times that it requests. Runs on the QUIC thread, which also sends the resulting messages.
 ///
-/// The precise `Timer` costs wake-ups of another thread, while the QUIC thread's coarse `Alarm` does not. So the
-/// `Alarm` is used wherever a millisecond of delay does no harm: for long waits, for batched pushes, and at a voter
-/// (`ServiceState::Propose`), which under load sets a new short deadline all the time. Gossip's short waits use the
-/// precise timer, because a peer that forwards pushes may batch them for less than a millisecond.
+/// There are two kinds of timer. `Timer` is precise, but costs wake-ups of another thread. The QUIC thread's own
+/// `Alarm` costs none, but may be a millisecond late. The `Alarm` is used where that does no harm:
+/// - for long waits;
+/// - for batched pushes;
+/// - at a voter (`ServiceState::Propose`), which under load sets a new short deadline all the time.
+///
+/// That leaves gossip's short waits for the `Timer`. A node that relays other nodes' pushes may have to delay them for
+/// less than a millisecond.
 pub(super) async fn run_timer(replica: Weak<Replica>) {
     while let Some(replica) = replica.upgrade() {
         let deadlines = &replica.deadlines;
@@ -85,7 +91,8 @@ pub(super) async fn run_timer(replica: Weak<Replica>) {
         }
         let wake_at = deadlines.wake_at.load(Ordering::SeqCst);
         if wake_at <= replica.host.now().as_nanos() {
-            // The shard sets a new time when it handles this input, which may happen later if it is locked.
+            // Clear the deadline, so that it does not fire again. If the shard is locked, `handle` only queues the
+            // input, and the shard sets its next deadline later.
             deadlines.wake_at.store(NEVER, Ordering::SeqCst);
             replica.handle(Input::Wake(wall()));
             drop(replica);
@@ -94,7 +101,8 @@ pub(super) async fn run_timer(replica: Weak<Replica>) {
         }
         deadlines.wakeup.arm(wake_at);
         if deadlines.wake_at.load(Ordering::SeqCst) != wake_at {
-            // The thread that changed the time may have seen the old deadline, and not interrupted this task.
+            // Another thread has changed the deadline. If it did so before `arm`, it may not have interrupted this
+            // task, so start over.
             continue;
         }
         let deadline = replica.host.instant(wake_at);
@@ -113,9 +121,11 @@ pub(super) async fn run_timer(replica: Weak<Replica>) {
     }
 }
 
-/// On every tick of `Transfers`, tells the peers if a long command holds up the shard. At the home replica, it also
-/// drives the node's transfers and updates the links' round trips. It runs on the QUIC event loop, since any other
-/// thread may be waiting for the shard.
+/// Does the periodic work for the node's `Transfers`, once per `transfer::TICK`.
+///
+/// If an input has waited in the replica's inbox for a whole tick, a long command is blocking the shard, and this task
+/// tells the peers that the node is busy. The home replica's task also drives the transfers and updates the links'
+/// round trips. The task runs on the QUIC thread, since any other thread may be waiting for the shard.
 pub(super) async fn run_transfers(replica: Weak<Replica>) {
     let mut enqueued_before = 0;
     loop {
@@ -125,6 +135,8 @@ pub(super) async fn run_transfers(replica: Weak<Replica>) {
         if replica.inbox.is_held_up(&mut enqueued_before) {
             host.send_packets(host.transfers.report_busy(host.now()));
         }
+        // `is_placed` marks a data shard of a partitioned cluster. Only the home replica lacks it, so this runs once
+        // per node.
         if !replica.is_placed
             && let Some(net) = host.net.get()
         {
@@ -135,8 +147,8 @@ pub(super) async fn run_transfers(replica: Weak<Replica>) {
     }
 }
 
-/// Passes the links' round trips to the shard, which derives from them how long a forwarding peer batches pushes. Also
-/// maintains the convergence samples.
+/// Regularly passes the links' round trips to the shard, which derives from them how long it delays the pushes that it
+/// relays. Also maintains the samples that measure how long this node's writes take to reach its peers.
 pub(super) async fn update_round_trips(replica: Weak<Replica>) {
     loop {
         tick(ROUND_TRIP_INTERVAL).await;

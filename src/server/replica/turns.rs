@@ -1,9 +1,9 @@
 //! Lets a waiting writer have a shard's lock before the next slow read.
 //!
-//! The lock is not fair: a thread that unlocks takes it again before a sleeping thread has woken, so a series of slow
-//! reads could starve writers. So a read that ends while a writer waits *reserves* the lock for writers. The first
-//! writer to take the lock ends the reservation, so reads are not starved either. All of this only decides who goes
-//! first, and so needs no memory ordering.
+//! The lock is not fair: a thread that unlocks can take it again before a sleeping thread has woken. A series of slow
+//! reads could therefore starve writers. To prevent that, a read that ends while a writer waits *reserves* the lock for
+//! writers. The first writer to take the lock ends the reservation, so reads are not starved either. These flags only
+//! decide who goes first, and protect no data, so they need no memory ordering.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::protocol::time::Time;
 use crate::server::host::Host;
 
-/// The longest that a reservation lasts, since the waiting writer's client may have gone. It is enough for the writer's
-/// thread to wake on a busy machine.
+/// The longest that a reservation lasts. Without a limit, reads would wait for ever for a writer whose client has
+/// disconnected. The time is enough for the writer's thread to wake on a busy machine.
 const RESERVATION_TIME: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl Turns {
         self.has_parked.store(true, Relaxed);
     }
 
-    /// Counts a writer while it waits in `lock`.
+    /// Calls `lock`, and counts the caller as a blocked writer until that returns.
     pub(crate) fn while_blocked<T>(&self, lock: impl FnOnce() -> T) -> T {
         self.blocked.fetch_add(1, Relaxed);
         let guard = lock();
@@ -39,8 +39,8 @@ impl Turns {
         guard
     }
 
-    /// Records that a writer has taken the lock, which ends the reservation. Writers that are still parked will be
-    /// woken, and register again.
+    /// Records that a writer has taken the lock, which ends the reservation. Other parked writers are woken at the next
+    /// unlock, and call `record_parked` again if they still find the lock busy.
     #[inline]
     pub(crate) fn begin_write(&self) {
         if self.has_parked.load(Relaxed) || self.reserved_until.load(Relaxed) > 0 {

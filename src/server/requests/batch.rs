@@ -1,12 +1,15 @@
-//! Executes a *batch*: the tasks of one tick of a Redis event loop, from any number of clients, or the tasks of one
-//! call of `Requests::submit_all`. Each task takes the path that `protocol::order` chooses.
+//! Executes a `Batch` of tasks: those that one pass of a Redis event loop has read from any number of clients, or those
+//! of one call of `Requests::submit_all`. Each task takes the path that `protocol::order` chooses.
 //!
 //! A task for one of the node's own replicas takes the same path whether or not the cluster is partitioned. A local
-//! read normally needs no lock. The other tasks for those replicas lock their shard (`locks`), and share one push and
-//! one sync. In a partitioned cluster, tasks that cannot be executed here at once are *routed*: they are collected, and
-//! sent through their shards' routes when the batch ends.
+//! read normally needs no lock. The other tasks for those replicas lock their shard (`locks`). The batch flushes their
+//! output together, so they need only one push to the peers and one sync of the journal.
 //!
-//! A listener may have several event loops, which are each other's *siblings*.
+//! In a partitioned cluster, a task is executed *directly* if the node has a replica of its shard that can answer at
+//! once. Any other task is *routed*: the batch collects it, and at its end passes it to the shard's `Route`, which
+//! picks a replica. Once one task for a shard has been routed, so are the batch's later tasks for that shard.
+//!
+//! A listener may run several event loops on different threads. The other loops are this one's *siblings*.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -43,15 +46,16 @@ pub(crate) enum Submitted {
     Later(Token),
 }
 
-/// Another thread holds the shard, and nothing was executed. The event loop is woken when it may try again.
+/// Another thread has the shard's lock, and nothing was executed. The event loop is woken when it may try again.
 #[derive(Debug)]
 pub(crate) struct Busy;
 
 /// Tasks that are submitted together.
 pub(crate) struct Batch<'a> {
     pub(crate) requests: &'a Requests,
-    /// The batch's time, against which TTLs are checked. With several event loops each task reads the clock itself, so
-    /// that time never runs backwards from one loop's command to another's.
+    /// The time at which the batch began, against which TTLs are checked. With several event loops each task reads the
+    /// clock itself instead. Otherwise a command could see an earlier time than one that another loop executed before
+    /// it.
     pub(crate) now: WallTime,
     replicas: &'a OwnReplicas<'a>,
     locks: Locks<'a>,
@@ -81,8 +85,10 @@ impl Submitted {
 impl<'a> Batch<'a> {
     /// Starts a batch. `thread` is the event loop that runs it, if any.
     ///
-    /// Only a batch on an event loop gets `Busy`; any other waits for the lock. An event loop's pushes may be held back
-    /// for those of its next batch, so the loop must call `Replica::flush_pushes_if_due`.
+    /// On an event loop, a task fails with `Busy` if another thread has the lock. Any other batch waits for the lock.
+    ///
+    /// The shard may delay an event loop's pushes, to send them together with those of the loop's next batch. In case
+    /// no batch follows, the loop must call `Replica::flush_pushes_if_due`.
     pub(crate) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
         Self {
             requests: replicas.requests,
@@ -97,8 +103,9 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Returns where a task would execute, before its keys are known: always `Remote` in a partitioned cluster. A mode
-    /// switch may change the result, unless the shard is locked.
+    /// Returns where a task would execute, before its keys are known. In a partitioned cluster that is always `Remote`.
+    /// Otherwise it is `Local` while the replica serves in eventual mode, and `Logged` at other times. A mode switch
+    /// may change the result, unless the shard is locked.
     #[inline]
     pub(crate) fn place(&self) -> Place {
         self.replicas.partition.map_or_else(|| self.requests.home.place(), |_| Place::Remote)
@@ -113,7 +120,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Prefetches the locally held keys of `group` into the CPU cache.
+    /// Prefetches the keys of `group` into the CPU cache, except those whose tasks have to be routed.
     #[inline]
     pub(crate) fn prefetch(&mut self, group: &[PrefetchHint<'_>]) {
         self.locks.yield_to_siblings();
@@ -145,24 +152,26 @@ impl<'a> Batch<'a> {
                 }
             };
         };
-        // In a partitioned cluster, split the task by shard. A task for one shard of this node is executed at once.
+        // In a partitioned cluster, split the task by shard. If it concerns only one shard, try to execute it directly.
         let parts = split::split(layout, task, fastrand::u64(..));
         if let Split::One(shard) = parts
             && let Some(outcome) = self.submit_placed(layout, shard, client, task)?
         {
             return Ok(Submitted::Done(outcome));
         }
-        // Otherwise each part is executed here if possible, and else added to `outbound`.
+        // Otherwise `outbound` offers each part to the closure, and keeps those that get no outcome there for routing.
         let (token, mut outbound) = (token(), std::mem::take(&mut self.outbound));
         let outcome =
             outbound.add(client.id, client.accepts_stale, token, (task, parts), |shard, part| {
                 let local = self.replicas.placed(shard)?;
                 if matches!(part.step, Step::Operation(Operation::Keys(Keys::All { .. }))) {
-                    // `KEYS` is slow, so wait for the lock and run it here. If it were routed, it could be left in the
-                    // replica's inbox, and another event loop would have to run it when it unlocks.
+                    // If the shard is busy, a routed task waits in the replica's inbox, and the thread with the lock
+                    // runs it when it unlocks. `KEYS` is slow, and would stall that thread's clients. So wait for the
+                    // lock, and run it on this thread.
                     self.locks.wait_for(local);
                 }
-                // Route this part if its shard is busy. Other parts have been executed, so the task cannot be retried.
+                // Route this part if its shard is busy. Returning `Busy` would make the caller repeat the whole task,
+                // of which other parts may already have been executed.
                 self.submit_placed(layout, shard, client, part)
                     .inspect_err(|Busy| local.use_route())
                     .ok()?
@@ -171,7 +180,8 @@ impl<'a> Batch<'a> {
         Ok(Submitted::new(token, outcome))
     }
 
-    /// Executes a task at this node's replica of a data shard. Returns `None` if the task has to be routed.
+    /// In a partitioned cluster, executes a task at this node's replica of `shard`. Returns `None` if the task has to
+    /// be routed.
     #[inline]
     fn submit_placed(
         &mut self,
@@ -190,6 +200,8 @@ impl<'a> Batch<'a> {
             }
             _ => None,
         };
+        // A `SCAN` cursor must be translated from the shard's to the cluster's. A write is noted for the route, so that
+        // clients still read it if the route later picks another replica.
         match &mut outcome {
             Some(outcome) if split::is_scan(task) => {
                 split::to_cluster_cursor(layout, shard, outcome)
@@ -200,7 +212,10 @@ impl<'a> Batch<'a> {
         Ok(outcome)
     }
 
-    /// Locks a replica. Returns whether writes may still be executed there directly, without going through its route.
+    /// Locks a replica, and returns whether a write may be executed there directly. That is always so in an
+    /// unpartitioned cluster, which has no routes. A replica of a partitioned cluster (`is_placed`) must still serve
+    /// directly, accept writes and have enough disk space. Otherwise the write is routed, so that another replica can
+    /// take it.
     #[inline]
     fn lock_for_direct_write(&mut self, local: BatchReplica<'a>) -> Result<bool, Busy> {
         let guard = self.locks.lock_for_brief_work(local).ok_or(Busy)?;
@@ -210,7 +225,7 @@ impl<'a> Batch<'a> {
                 && !guard.is_short_of_space())
     }
 
-    /// Answers a read from the replica's own data. A read of keys that it does not name (`needs_whole_store`) takes the lock.
+    /// Answers a read from the replica's own data. A read that does not name its keys, such as `KEYS`, takes the lock.
     #[inline]
     fn read_locally(&mut self, local: BatchReplica<'a>, task: &Task<'_>) -> Result<Outcome, Busy> {
         let read = |reader: &Reader, limit: &Limit, now| task.read(reader, limit, moment_at(now));
@@ -236,11 +251,12 @@ impl<'a> Batch<'a> {
         self.possible_writes += 1;
         let is_new_client = std::mem::replace(&mut self.last_client, client.id) != client.id;
         let (guard, moment) = self.lock_with_moment(local)?;
-        // The mode cannot change while the lock is held. `is_direct` means eventual mode, and `Step::Wait` parks a
-        // blocked client.
+        // A task is queued, and gets its outcome later, if the replica does not serve in eventual mode (`is_direct`) or
+        // if the task parks a blocked client (`Step::Wait`). The mode cannot change while the shard is locked.
         let is_queued = !guard.is_direct() || matches!(task.step, Step::Wait(_));
         if is_new_client && is_queued {
-            // This ends the previous client's run, so this client's tasks may overtake that client's.
+            // Only the tasks of one client must stay in order. Tell the shard that the previous client's tasks end
+            // here, so that this client's may overtake them.
             guard.change(|shard, _, _| shard.next_client());
         }
         let token = if is_queued { token() } else { Token::default() };
@@ -265,8 +281,8 @@ impl<'a> Batch<'a> {
         Ok(outcome.inspect(|it| self.replicas.record_write(local, it)))
     }
 
-    /// Reads some keys of a replica at one instant. It takes the lock only if the read is slow, if other threads keep
-    /// changing the keys, or if it finds an expired key while the listener has other event loops.
+    /// Calls `read` on a consistent snapshot of the `keys` of a replica. It takes the lock only if the read is slow, if
+    /// other threads keep changing the keys, or if it finds an expired key while the listener has other event loops.
     #[inline]
     pub(crate) fn read<T, K>(
         &mut self,
@@ -280,8 +296,8 @@ impl<'a> Batch<'a> {
         self.locks.yield_to_siblings();
         let (reader, has_siblings) = (&local.replica.reader, self.locks.has_siblings());
         // A read without the shard's lock still locks a part of the map, so a slow one would block writers on other
-        // threads. `limit` cuts such a read short. A listener's only event loop needs no limit, because its clients
-        // wait for each other anyway.
+        // threads. `limit` aborts such a read, which is then repeated under the shard's lock. A listener's only event
+        // loop needs no limit, because its clients wait for each other anyway.
         let limit = Limit::new(!self.locks.is_only_loop());
         for _ in 0..READ_ATTEMPTS {
             let expired_reads_before = reader.expired_reads();
@@ -290,8 +306,9 @@ impl<'a> Batch<'a> {
             });
             match attempt {
                 _ if limit.is_exceeded() => break,
-                // The read found an expired key. Another loop may be renewing that key, in a command that began before
-                // it expired, so repeat the read under the lock.
+                // The read found an expired key. Another loop may be extending that key's TTL, in a command that began
+                // before the key expired. The key would then seem to vanish and come back, so repeat the read under the
+                // lock.
                 Some(_) if has_siblings && reader.expired_reads() != expired_reads_before => break,
                 Some(found) => return Ok(found),
                 None => {}
@@ -301,7 +318,7 @@ impl<'a> Batch<'a> {
         Ok(read(reader, &Limit::new(false), moment.wall))
     }
 
-    /// Like `lock_with_moment` for a read, which lets a waiting writer go first.
+    /// Like `lock_with_moment`, but lets a waiting writer take the lock first.
     fn lock_to_read(
         &mut self,
         local: BatchReplica<'a>,
@@ -316,13 +333,13 @@ impl<'a> Batch<'a> {
         self.locks.has_siblings()
     }
 
-    /// Waits for the home replica's lock, unless the batch holds it.
+    /// Waits for the home replica's lock, unless the batch already has it.
     pub(crate) fn lock(&mut self) -> &mut ShardGuard<'a> {
         self.possible_writes += 1;
         self.locks.wait_for(self.replicas.home())
     }
 
-    /// Takes the home replica's lock, or fails while another thread holds it. Call it before a command that would
+    /// Takes the home replica's lock, or fails while another thread has it. Call it before a command that would
     /// otherwise wait for that lock.
     pub(crate) fn ensure_free(&mut self) -> Result<(), Busy> {
         self.locks.lock_for_brief_work(self.replicas.home()).map(drop).ok_or(Busy)
@@ -333,14 +350,14 @@ impl<'a> Batch<'a> {
         self.possible_writes
     }
 
-    /// Returns a number that changes with each unlock. Tasks submitted under the same number keep their order in the
-    /// log.
+    /// Returns how many times the batch has unlocked. If two calls return the same number, the lock was not released in
+    /// between, so the tasks submitted in between keep their order in the log.
     pub(crate) fn lock_number(&self) -> u64 {
         self.locks.unlocks
     }
 
-    /// Counts executed commands. Unlocks after `BATCH_COMMANDS_MAX`, unless the commands go through the log, where they
-    /// keep their order only under one lock.
+    /// Counts executed commands, and unlocks after `BATCH_COMMANDS_MAX`. It does not unlock if the commands go through
+    /// the log (`Place::Logged`), because they keep their order there only while the batch keeps the lock.
     #[inline]
     pub(crate) fn count(&mut self, commands: u64) {
         self.commands += commands;

@@ -1,8 +1,11 @@
 //! Finds out which replicas hold a write, and waits for copies of it, from any node. `WAIT` is built on this.
 //!
-//! The replica that answers this node's requests for the shard queries its peers. If that replica is on another node,
-//! this node repeatedly asks it for a short *survey*, which is a single query to each peer. So a wait follows moves and
-//! failovers, and a client that waits forever ties up nothing on that node.
+//! For each shard, one replica answers this node's requests. That replica also asks its peers whether they have the
+//! write. If it is on another node, this node repeatedly asks it for a short *survey*, which is a single query to each
+//! peer.
+//!
+//! Each survey goes to the replica that answers the shard's requests at that time, so a wait continues after a move or
+//! a failover. And because surveys are short, a client that waits forever ties up nothing on the other node.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -24,8 +27,8 @@ use crate::server::replica::advice::name_in;
 use crate::server::replica::queries::time_left;
 use crate::server::rpc::member::{Command, CommandOutput, Holder};
 
-/// The most surveys that a node has open at other nodes. It must stay well below the 64 requests that a peer serves at
-/// once.
+/// The most surveys that a node has in flight at other nodes. It must stay well below the 64 requests that a peer
+/// serves at once.
 const REMOTE_SURVEYS_MAX: usize = 16;
 
 /// How long a replica waits for its peers' answers.
@@ -71,8 +74,8 @@ impl Backoff {
 
 impl Requests {
     /// Waits until each write has `count` copies in addition to the first, or until `deadline`. Returns the lowest
-    /// number of additional copies. Without writes, every live replica counts as a copy, and the shard with the fewest
-    /// decides.
+    /// number of additional copies. If `writes` is empty, every live replica counts as a copy, and the result is that
+    /// of the shard with the fewest.
     pub(crate) async fn wait_copies(
         &self,
         writes: &[Written],
@@ -167,6 +170,7 @@ impl Requests {
                 // The replica did not answer the survey, but its link may just be slow, so it gets another chance.
                 (None, Some(round_trip)) => 2 * round_trip,
             };
+            // `Hold` waits until the replica has the write, and reports when it arrived. With a zero wait it only asks.
             let hold = Command::Hold(dot, Duration::ZERO);
             let call =
                 timeout(time_limit, Box::pin(host.timed_command(holder.node, Some(shard), hold)));
@@ -188,7 +192,8 @@ impl Requests {
         deadline: Option<Instant>,
     ) -> usize {
         let (mut backoff, mut extra_copies) = (Backoff::until(deadline), 0);
-        // A caller that waits for no copy wants to know how many there are, so the survey must not stop early.
+        // The survey stops at `enough` copies, including the first. With a `count` of 0 the caller wants to know how
+        // many copies there are, so the survey must not stop early.
         let enough = if count == 0 { usize::MAX } else { count.saturating_add(1) };
         loop {
             let copies = match self.answering_replica(shard).filter(|_| count > 0) {

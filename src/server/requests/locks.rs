@@ -1,12 +1,13 @@
-//! The replicas that a batch of tasks uses directly, and its hold on their locks.
+//! Finds and locks the node's own replicas for a `Batch`, a series of clients' tasks that are flushed together.
 //!
-//! A batch holds one lock at a time, so batches cannot deadlock, and those that write to different shards run in
-//! parallel. When it moves on to another shard, it leaves its output unflushed, and flushes each shard once, at its end
-//! (`replica::sharing`).
+//! To *flush* a shard is to process its output: to append the records to the journal and send the messages. A batch
+//! holds one lock at a time, so batches cannot deadlock, and those that write to different shards run in parallel. When
+//! a batch moves on to another shard, it unlocks the previous one without a flush. At its end it flushes each shard
+//! once (`replica::sharing`).
 //!
-//! In a partitioned cluster, a batch may use one of the node's own replicas *directly*, bypassing the shard's route. It
-//! then reports its last write to the route. If the route later switches to another replica, that one must have the
-//! write before it answers this node.
+//! In a partitioned cluster, a batch may use one of the node's own replicas *directly*, bypassing the shard's `Route`.
+//! It must then report its last write to the route. The route may later switch to a replica at another node, and that
+//! replica must have the write before it answers. Otherwise a client could miss its own write.
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
@@ -24,15 +25,15 @@ use crate::server::replica::sharing::Unflushed;
 use crate::server::replica::turns::Turns;
 use crate::storage::Position;
 
-/// How long an event loop spins for a lock that another loop may hold: less than it costs to sleep and be woken.
+/// How long an event loop spins for a lock that another loop may hold. Sleeping and being woken would cost more.
 const SPIN_TIME: Duration = Duration::from_micros(20);
 
-/// The pauses in µs between the attempts of a thread that is not an event loop, before it sleeps on the lock. The
-/// backoff lets a busy holder run many commands in a row: moving the shard's state to another core's cache can cost as
-/// much as a write.
+/// How a thread that is not an event loop waits for a lock: it spins for each of these times in µs, tries the lock
+/// after each, and finally sleeps on it. Meanwhile the thread that has the lock can run many commands in a row. That is
+/// faster than taking turns, because moving the shard's state to another core's cache can cost as much as a write.
 const BACKOFF_MICROS: [u64; 7] = [2, 4, 8, 16, 32, 64, 128];
 
-/// An event loop, which must not wait for a lock.
+/// The Redis event loop on which a batch runs. It must not wait for a lock, because it serves many connections.
 pub(crate) struct EventThread {
     /// Woken when a lock that it could not get is free.
     pub(crate) waker: Waker,
@@ -46,7 +47,8 @@ pub(crate) struct OwnReplicas<'a> {
     pub(super) requests: &'a Requests,
     pub(super) partition: Option<&'a Partition>,
     home: BatchState,
-    /// The data replicas by shard id, each looked up on first use.
+    /// In a partitioned cluster, the data replicas by shard id, each looked up on first use. The inner `None` means
+    /// that the node has no replica that it can use directly.
     placed: Box<[OnceCell<Option<PlacedReplica>>]>,
 }
 
@@ -55,43 +57,46 @@ type PlacedReplica = (Arc<Replica>, BatchState);
 /// A batch's state for one replica.
 #[derive(Default)]
 struct BatchState {
-    /// The output that the batch has left at this replica without a flush.
+    /// Set if the batch has unlocked this replica without flushing its output.
     unflushed: Cell<Option<Unflushed>>,
     /// The last write that has not been reported to the shard's route.
     written: Cell<Option<Written>>,
-    /// Whether the batch has stopped using this replica directly. That is final, because a direct task could overtake
-    /// one that has gone through the route.
+    /// Whether the batch has stopped using this replica directly. It never goes back, because a task that runs directly
+    /// could overtake an earlier one that is still on its way through the route.
     is_routed: Cell<bool>,
     /// Whether the batch has already failed to get this lock. It then does not spin for it again.
     was_busy: Cell<bool>,
 }
 
-/// A replica that a batch uses directly.
+/// One of the node's own replicas, with the batch's state for it. Parameters of this type are named `local`.
 #[derive(Clone, Copy)]
 pub(crate) struct BatchReplica<'a> {
     pub(crate) replica: &'a Replica,
     state: &'a BatchState,
 }
 
-/// Why a batch wants a lock. Everything except a local read counts as a write.
+/// Why a batch wants a lock, which decides who goes first (`Turns`). `Read` is only for `lock_to_read`, and everything
+/// else counts as a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Read,
     Write,
 }
 
-/// A batch's lock, and what it has yet to flush.
+/// The lock that a batch currently holds, if any, and what the batch has yet to flush.
 pub(super) struct Locks<'a> {
     replicas: &'a OwnReplicas<'a>,
+    /// `None` if the batch runs on a thread that may wait for a lock.
     thread: Option<&'a EventThread>,
     held: Option<(BatchReplica<'a>, ShardGuard<'a>)>,
-    /// Whether the held lock has served a read.
+    /// Whether `lock_to_read` was called since the current lock was taken.
     has_read: bool,
     /// When the first lock was taken since the last flush.
     locked_since: Option<Time>,
-    /// How often a lock was released.
+    /// How often the batch has released a lock. While this number stays the same, no other batch's tasks can come
+    /// between its own.
     pub(super) unlocks: u64,
-    /// The journal position that replies wait for.
+    /// The journal position that must be durable before the batch's replies are sent.
     wait_position: Option<Position>,
 }
 
@@ -116,9 +121,9 @@ impl<'a> OwnReplicas<'a> {
         (!state.is_routed.get()).then_some(BatchReplica { replica, state })
     }
 
-    /// Remembers a task's write, to report it to the shard's route at the next flush. Only the last write is
-    /// remembered, because it covers the earlier ones of its origin. If the origin has changed, the previous write is
-    /// not covered, and is reported at once.
+    /// Remembers a task's write, to report it to the shard's route at the next flush. Reporting a write implies the
+    /// earlier writes of its origin, so only the last one is remembered. If the replica has taken a new origin, the
+    /// last write of the old origin is reported at once.
     #[inline]
     pub(super) fn record_write(&self, local: BatchReplica<'_>, outcome: &Outcome) {
         if let Some((partition, new)) = self.partition.zip(outcome.written.last())
@@ -167,7 +172,10 @@ impl<'a> Locks<'a> {
     }
 
     /// Locks a replica. Returns `None` if an event loop would have to wait; the loop is then woken when the lock is
-    /// free. Unless the work `is_brief`, other batches' output is flushed first.
+    /// free.
+    ///
+    /// Other batches may have left output at this replica, and their replies wait for its flush. So that output is
+    /// flushed first, unless the caller's work `is_brief`.
     #[inline]
     pub(super) fn lock(
         &mut self,
@@ -186,12 +194,14 @@ impl<'a> Locks<'a> {
         self.lock(local, true)
     }
 
-    /// Like `lock`, for a read that may be slow. A writer that waited during the previous read goes first.
+    /// Like `lock`, for a read that may be slow. A series of such reads must not starve writers. So if a writer waited
+    /// during the previous read, the lock is *reserved* for writers, and this read waits for its turn.
     pub(super) fn lock_to_read(&mut self, local: BatchReplica<'a>) -> Option<&mut ShardGuard<'a>> {
         let Replica { turns, host, .. } = local.replica;
         while !self.holds(local) {
             if !turns.is_reserved_for_writers(host) {
-                // The other batches' output is flushed below, once this read is sure to keep the lock.
+                // Do not flush the other batches' output yet. The last line does that, once this read is sure to keep
+                // the lock.
                 let is_brief = true;
                 self.lock_as(self.thread, local, is_brief, Purpose::Read)?;
                 // The lock may have been reserved for writers while this thread waited.
@@ -201,7 +211,8 @@ impl<'a> Locks<'a> {
             }
             self.unlock_unflushed();
             match self.thread {
-                // Retry on the next tick instead of blocking: the writer may be a client of this loop, or be gone.
+                // An event loop cannot wait for the writer, which may be one of its own clients, or may have
+                // disconnected. So it wakes itself, and retries in its next iteration.
                 Some(thread) => {
                     thread.waker.wake_by_ref();
                     std::thread::yield_now();
@@ -220,7 +231,7 @@ impl<'a> Locks<'a> {
         self.held.as_ref().is_some_and(|(held, _)| std::ptr::eq(held.replica, local.replica))
     }
 
-    /// Takes the guard out, for the caller to unlock it. If the lock served a read, waiting writers go next.
+    /// Takes the guard out, for the caller to unlock it. After a read, this reserves the lock for any waiting writers.
     #[inline]
     fn take_guard(&mut self) -> Option<(BatchReplica<'a>, ShardGuard<'a>)> {
         let (local, guard) = self.held.take()?;
@@ -238,7 +249,8 @@ impl<'a> Locks<'a> {
             .expect("only an event loop does not wait")
     }
 
-    /// Takes the lock of `local` unless the batch holds it, and releases any other. Without a `thread` it waits.
+    /// Takes the lock of `local` unless the batch holds it, and releases any other. It waits for the lock only if
+    /// `event_loop` is `None`.
     #[inline]
     fn lock_as(
         &mut self,
@@ -250,6 +262,7 @@ impl<'a> Locks<'a> {
         if !self.holds(local) {
             self.unlock_unflushed();
             let now = *self.locked_since.get_or_insert_with(|| local.replica.host.now());
+            // `try_share` takes the exclusive lock, but leaves earlier batches' output unflushed.
             let guard = local
                 .replica
                 .try_share(now)
@@ -268,8 +281,9 @@ impl<'a> Locks<'a> {
         Some(guard)
     }
 
-    /// Releases the lock to the other event loops, during work that does not need it. It does so only in eventual mode
-    /// (`is_direct`), because otherwise the batch's tasks must stay in order in the log.
+    /// Unlocks before work that does not need the lock, so that the listener's other event loops can take it. It does
+    /// so only while the replica answers requests locally (`is_direct`), in eventual mode. Tasks that go through the
+    /// log keep their order only if they are submitted without an unlock between them.
     #[inline]
     pub(super) fn yield_to_siblings(&mut self) {
         if self.has_siblings() && self.held.as_ref().is_some_and(|(_, guard)| guard.is_direct()) {
@@ -285,7 +299,7 @@ impl<'a> Locks<'a> {
         }
     }
 
-    /// Returns how long the first unflushed change may have waited.
+    /// Returns the time since the first lock after the last flush. No unflushed output of the batch is older.
     pub(super) fn age(&self) -> Duration {
         self.locked_since
             .map_or(Duration::ZERO, |since| self.replicas.requests.home.host.now().since(since))
@@ -296,6 +310,7 @@ impl<'a> Locks<'a> {
         if self.locked_since.take().is_none() {
             return self.wait_position;
         }
+        // An event loop sends held-back pushes when they are due, so the shard may batch them for it.
         let batches_pushes = self.thread.is_some();
         if let Some((local, guard)) = self.take_guard() {
             let has_unflushed = local.state.unflushed.get().is_some();
@@ -323,7 +338,7 @@ fn lock_contended<'a>(
     now: Time,
     purpose: Purpose,
 ) -> Option<ShardGuard<'a>> {
-    // Only writers register with `Turns`.
+    // Only a waiting writer is recorded in `Turns`, so that the next read lets it go first.
     let turns = Some(&local.replica.turns).filter(|_| purpose == Purpose::Write);
     let Some(thread) = thread else { return Some(lock_with_backoff(local.replica, now, turns)) };
     let began = Instant::now();
@@ -341,8 +356,8 @@ fn lock_contended<'a>(
     local.replica.try_share(now)
 }
 
-/// Retries the lock after each pause of `BACKOFF_MICROS`, and then sleeps on it. A writer passes `turns`, to be counted
-/// as waiting.
+/// Retries the lock after each pause of `BACKOFF_MICROS`, and then sleeps on it (`share`). A writer passes `turns`, to
+/// be counted as waiting.
 fn lock_with_backoff<'a>(replica: &'a Replica, now: Time, turns: Option<&Turns>) -> ShardGuard<'a> {
     let try_after = |pause| {
         let until = Instant::now() + Duration::from_micros(pause);

@@ -46,10 +46,11 @@ pub(crate) struct Client {
     pub(crate) id: u64,
     /// Whether a read in strong mode may be served from a replica's local data.
     pub(crate) accepts_stale: bool,
-    /// Whether the client's current run of tasks began with a write, so that its reads must keep their place among the
-    /// writes.
+    /// Whether the tasks that the client's connection has started together began with a write. Its reads must then keep
+    /// their order among those writes.
     pub(crate) is_writing: bool,
-    /// Whether its command runs in constant time, regardless of the size of the data.
+    /// Whether its command runs in constant time, regardless of the size of the data. Before a longer one, the output
+    /// of other batches is flushed, so that it does not wait.
     pub(crate) is_brief: bool,
 }
 
@@ -81,6 +82,8 @@ impl Requests {
             let replicas = OwnReplicas::new(self);
             let mut batch = Batch::new(&replicas, None);
             let submit = |(client, task): &(Client, &Task<'_>)| {
+                // An outcome that is not known at once arrives later in a mailbox, which is opened only if it is
+                // needed.
                 let mut mailbox = None;
                 let token = || mailbox.insert(self.home.host.pending.open()).token;
                 let submitted =

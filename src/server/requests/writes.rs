@@ -19,7 +19,7 @@ pub(crate) struct Writes {
     last: Option<Written>,
     /// The last writes of other origins and shards, by shard id.
     earlier: Vec<ShardWrites>,
-    /// See `take_effect`.
+    /// Whether an outcome since the last `take_effect` has written or published, or may have.
     has_effect: bool,
 }
 
@@ -41,7 +41,8 @@ impl Writes {
         }
     }
 
-    /// Whether an outcome since the last call has written or published, or may have.
+    /// Returns whether an outcome since the last call has written or published, or may have. If so, the client must not
+    /// repeat its pipeline.
     #[inline]
     pub(crate) fn take_effect(&mut self) -> bool {
         std::mem::take(&mut self.has_effect)
@@ -51,8 +52,8 @@ impl Writes {
         self.last
     }
 
-    /// Returns the last write of each origin, which covers that origin's earlier ones. They are ordered by shard, and
-    /// then oldest first.
+    /// Returns the last write of each origin. Its confirmation implies that of the origin's earlier writes. They are
+    /// ordered by shard, and then oldest first.
     pub(crate) fn all(&self) -> Vec<Written> {
         let mut all = self.earlier.clone();
         self.last.into_iter().for_each(|last| add_to_shard(&mut all, last));
@@ -61,7 +62,8 @@ impl Writes {
 }
 
 /// Adds a write to its shard's list, in place of an older write of the same origin. Another origin's write is kept even
-/// if it is from an earlier epoch, because it may have become an orphan, which later writes do not cover.
+/// if it is from an earlier epoch. It may have become an orphan, and then a copy of a later write does not imply a copy
+/// of it.
 fn add_to_shard(all: &mut Vec<ShardWrites>, new: Written) {
     let shard = usize::from(new.shard.0);
     all.resize_with(all.len().max(shard + 1), ShardWrites::new);

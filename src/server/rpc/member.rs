@@ -1,7 +1,8 @@
-//! Commands to one member and their results: for the dashboard, for FaceTwit, and for queries about its replicas.
+//! The commands that a node sends to one member, and their results. The dashboard, FaceTwit and queries about a
+//! member's replicas use them. The member executes them in `measure::serve`.
 //!
-//! `measure::serve` executes them. Fields are encoded by position, and an older peer refuses a message with more fields
-//! than it knows. So new data travels in a new variant, or in a last field that is omitted when empty.
+//! Fields are encoded by position, and an older peer refuses a message with more fields than it knows. So new data
+//! travels in a new variant, or in a last field that is omitted when empty.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,17 +29,19 @@ use crate::protocol::time::WallTime;
 use crate::protocol::version::VersionVector;
 use crate::text::{printable, short_id, with_id};
 
-/// The largest encoded operation and the largest answer. One RPC frame holds either.
+/// The size limit of an encoded operation, and of its answer. Either fits into one RPC frame.
 const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
-/// The time limit of most commands. It covers a round trip on the slowest emulated link, with a retransmission.
+/// How long a caller waits for the result of most commands. That is enough for a round trip on the slowest emulated
+/// link, with a retransmission.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
 
-/// The time limit of an operation, and of a page of conflict records with whole values. It covers the several round
-/// trips of a strong write on such links.
+/// How long a caller waits for `Command::Execute`, and for a page of conflict records with untruncated values. That is
+/// enough for the several round trips of a strong write on the slowest emulated link.
 pub(crate) const EXECUTION_MAX: Duration = Duration::from_secs(60);
 
-/// The convergence time of a write that was refused or has not arrived: slower than all others.
+/// The value that stands in `Snapshot::convergence` for a write that was refused or has not reached its peers. It sorts
+/// after every real time.
 pub(crate) const NOT_ARRIVED: Duration = Duration::MAX;
 
 /// A request to one member.
@@ -46,31 +49,33 @@ pub(crate) const NOT_ARRIVED: Duration = Duration::MAX;
 pub(crate) enum Command {
     /// Asks for the member's state, as the dashboard shows it.
     Snapshot,
-    /// Asks for the member's report on its replicas. The caller waits this long.
+    /// Asks for the member's report on its replicas. The duration is how long the caller waits for it.
     Replicas(Duration),
     /// Executes an encoded [`Operation`] as a client of the member would.
     Execute(ByteBuf),
-    /// Inspects a key, or one field of it.
+    /// Asks for the member's own copy of a key, or of one field of it, with its winning and losing versions.
     Inspect(ByteBuf, Option<ByteBuf>),
     /// Asks for the recent conflicts, in the form that was used below wire level 26.
     Conflicts,
-    /// Makes the replica ask its peers whether they hold the write `dot`, until `enough` replicas do or `within` is
-    /// over.
+    /// Makes the member ask its peers whether they have the write `dot`. It answers once `enough` replicas have it, or
+    /// after the time `within`.
     Survey {
         dot: Dot,
         /// A 64-bit node of 0.7.0 or older sends `u64::MAX` to mean all replicas, so this cannot be a `usize`.
         enough: u64,
         within: Duration,
     },
-    /// Waits at most this long until the replica holds the write with this dot.
+    /// Makes the member wait, for at most this long, until it has the write with this dot. It answers `Holds` or
+    /// `Arrived`.
     Hold(Dot, Duration),
-    /// Asks for the link faults that the member enforces.
+    /// Asks for the emulated faults, such as a cut, that the member applies to its links.
     Faults,
-    /// Replaces the fault that the member enforces on its link to this peer.
+    /// Replaces the emulated fault on the member's link to this peer.
     SetLink(NodeId, LinkFault),
-    /// Removes all faults that the member enforces, and returns them.
+    /// Removes all of the member's emulated link faults, and returns them.
     Heal,
-    /// Requests up to `notes_max` timeline entries, and keeps the replica recording for a while. From wire level 22.
+    /// Requests up to `notes_max` entries of the timeline, the dashboard's record of a replica's messages. A replica
+    /// records only for a while after each such request. From wire level 22.
     Timeline { cursor: Option<u64>, notes_max: usize },
     /// Requests a page of conflict records. From wire level 26, in place of `Conflicts`.
     Records(RecordsQuery),
@@ -101,9 +106,11 @@ pub(crate) enum CommandOutput {
 
 pub(crate) type CommandResult = Result<CommandOutput, PeerError>;
 
-/// The result of a [`Command`], and when the member worked on it, by this node's clock.
+/// The result of a [`Command`], with its timing.
 pub(crate) struct Timed {
     pub(crate) result: CommandResult,
+    /// When the member worked on the command, by this node's clock. For a remote member it is an estimate, which leaves
+    /// out the time in transit.
     pub(crate) served: Range<Instant>,
 }
 
@@ -152,7 +159,7 @@ pub struct Holder {
     pub after: Option<Duration>,
 }
 
-/// A key in one member's own memory, whatever the mode.
+/// A key as one member stores it. Even in strong mode, it is read locally and not through the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Inspection {
@@ -225,11 +232,12 @@ pub(crate) struct Conflict {
 
 /// What the dashboard needs to know about a member.
 ///
-/// A member of a partitioned cluster has no vector, summary, mode or voters of its own: see `replicas`. Its
-/// `has_quorum` says whether it can change the placement.
+/// In a partitioned cluster the vector, summary, mode and voters belong to each shard, not to the member, so see
+/// `replicas` instead. `has_quorum` then says whether the member has a majority in the control shard, and so can change
+/// the placement.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
-    /// The member's monotonic clock.
+    /// The time since the member started, by its monotonic clock.
     pub(crate) uptime: Duration,
     pub(crate) vector: VersionVector,
     /// The hashes of the version vector and of the data.
@@ -241,25 +249,26 @@ pub(crate) struct Snapshot {
     pub(crate) primary: Option<NodeId>,
     pub(crate) voters: Vec<NodeId>,
     pub(crate) has_quorum: bool,
-    /// The members that a switch or the start of strong mode waits for, and the remedy. Otherwise, from wire level 24,
-    /// why requests are held.
+    /// Text for the user. While a switch or the start of strong mode waits for members, it names them and gives the
+    /// remedy. Otherwise, from wire level 24, it says why clients' requests are being delayed, if they are.
     pub(crate) waits: Option<String>,
     /// Members that are down and keep deleted or expired keys from being collected.
     pub(crate) blockers: Vec<NodeId>,
+    /// Why the member refuses clients' writes, if it does.
     pub(crate) writes_refused: Option<String>,
     pub(crate) orphans: usize,
     pub(crate) conflicts: u64,
     /// The linked peers, with the UDP bytes sent to each.
     pub(crate) sent: Vec<(NodeId, u64)>,
     pub(crate) faults: Vec<(NodeId, LinkFault)>,
-    /// The convergence times of the writes sampled here in the last minute. From wire level 25, they may include
-    /// [`NOT_ARRIVED`].
+    /// For each write that this member has sampled in the last minute, how long it took to reach the peers. From wire
+    /// level 25, the list may include [`NOT_ARRIVED`].
     pub(crate) convergence: Vec<Duration>,
     /// The data replicas of a partitioned node. Omitted if empty, because older peers refuse the field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) replicas: BTreeMap<ShardId, ReplicaSnapshot>,
-    /// The quality of the link to each peer. It is not encoded here, but beside the snapshot in
-    /// [`CommandOutput::MeasuredSnapshot`].
+    /// The quality of the link to each peer. It is not encoded as a field, which older peers would refuse. It travels
+    /// beside the snapshot in [`CommandOutput::MeasuredSnapshot`].
     #[serde(skip)]
     pub(crate) links: BTreeMap<NodeId, Quality>,
 }
@@ -299,8 +308,9 @@ impl Command {
         }
     }
 
-    /// Whether a stopped peer of a local cluster refuses this command. Such a peer still reports its last state, and
-    /// lets its links be changed.
+    /// Whether a stopped member refuses this command. That concerns a cluster whose nodes all run in this process,
+    /// where a member that the user has stopped can still be called. It still reports its last state, and lets its
+    /// links be changed.
     pub(crate) fn needs_running(&self) -> bool {
         matches!(self, Self::Execute(_) | Self::Inspect(..) | Self::Hold(..))
     }
@@ -358,8 +368,8 @@ impl Timed {
 }
 
 impl Snapshot {
-    /// Returns the summary of each data replica of a partitioned member, with its shard. The last entry is always the
-    /// snapshot's own `summary`, without a shard.
+    /// Returns the member's pairs of vector hash and fingerprint. First comes one for each data replica of a
+    /// partitioned member, with its shard. The last is always the snapshot's own `summary`, without a shard.
     pub(crate) fn summaries(
         &self,
     ) -> impl Iterator<Item = (Option<ShardId>, (DigestHash, Fingerprint))> {
@@ -398,8 +408,7 @@ mod tests {
         assert_eq!(fields(&Snapshot { replicas, ..Snapshot::default() }), 19);
     }
 
-    /// A survey of all replicas passes `usize::MAX`. `Narrow` decodes the command as a 32-bit node of an older release
-    /// does.
+    /// A survey of all replicas passes `usize::MAX`. A 32-bit node of an older release must still be able to decode it.
     #[test]
     fn a_survey_of_all_replicas_fits_32_bits() {
         #[derive(Deserialize)]

@@ -40,7 +40,7 @@ pub(crate) enum Request {
     Listeners(redis::Request),
     /// An exchange between the script caches. From wire level 22.
     Scripts(scripts::Message),
-    /// A key watch's poll, in the form of 0.5.0. From wire level 24.
+    /// A key watch's poll, in the format of release 0.5.0. From wire level 24.
     Changes(changes::Request),
     /// A key watch's request to the feed with this id. From wire level 25.
     Feed(u64, watch::Request),

@@ -1,11 +1,13 @@
 //! The commands with which `compare --attach` and `link test` measure a running cluster, and their results.
 //!
-//! `lab::run::attached` opens a *session* at every node. The session has its own *probe keys*, and a *lease* that the
-//! commands renew. When the lease ends, each node deletes the keys and undoes any other change.
+//! The measuring process (`lab::run::attached`) opens a *session* at every node. The session's workload uses only its
+//! own keys, the *probe keys*. Each node keeps the session alive for a limited time, the *lease*, which most commands
+//! renew. When the lease ends, for example because the measuring process has died, the node deletes the probe keys and
+//! undoes the session's other changes. `server::measure::probes` carries out the commands.
 //!
-//! A session runs *phases*, each a planned workload of reads and writes. In a phase each node issues its share of the
-//! operations and records, on its own monotonic clock, when the writes become visible. Writes and keys are identified
-//! by their numbers in the plan.
+//! A session runs *phases*, each a planned workload of reads and writes. In a phase each node issues the operations
+//! that were planned for it, and records on its own monotonic clock when the writes become visible. Writes and keys are
+//! identified by their numbers in the plan.
 
 use std::time::Duration;
 
@@ -24,7 +26,8 @@ use crate::protocol::store::Fingerprint;
 /// A session's lease ends this long after its last renewal. That is twice the time limit of most commands.
 pub(crate) const LEASE: Duration = Duration::from_secs(10);
 
-/// The most operations in a phase, and also the most keys in a session. A node's `Records` then fit one frame.
+/// The most operations in a phase, and also the most keys in a session. Within this limit, a node's `Records` fit into
+/// one frame.
 pub(crate) const OPERATIONS_MAX: usize = 20_000;
 
 /// The most bytes of values that a phase writes, and that a session's keys hold.
@@ -53,7 +56,7 @@ pub(crate) fn value(seed: u64, write: usize, bytes: usize) -> Vec<u8> {
 /// How many leading bytes suffice to tell a write's value from those of other writes and phases.
 pub(crate) const VALUE_HEAD_BYTES: usize = 32;
 
-/// A step of a session. Those that prepare, run or read a phase also renew the lease.
+/// A command to one node. Those that prepare, run or read a phase also renew the lease.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Returns [`Outcome::Described`]; needs no session.
@@ -62,11 +65,11 @@ pub(crate) enum Command {
     Open(SessionTerms),
     /// Only renews the lease.
     Renew,
-    /// Switches the cluster out of its original mode, which is in [`SessionTerms::restore`].
+    /// Switches the cluster to the other mode than the one in [`SessionTerms::restore`].
     Switch,
-    /// Leaves the mode as it is when the session ends.
+    /// Tells the node not to switch back when the session ends, because someone else has switched the mode meanwhile.
     KeepMode,
-    /// Replaces the previous phase and starts recording.
+    /// Replaces the previous phase by one with this plan, and starts recording.
     Prepare(Plan),
     /// Starts the prepared operations at this time on the node's clock.
     Start(Duration),
@@ -74,10 +77,10 @@ pub(crate) enum Command {
     Poll,
     /// Returns [`Outcome::Records`].
     Collect,
-    /// Ends the lease. Refused with [`Refusal::NoSession`] once everything is undone.
+    /// Ends the lease, so that the node cleans up. Refused with [`Refusal::NoSession`] once the node has finished that.
     Close,
-    /// Asks for the cluster's wire level; needs no session. A node below wire level 26 may not know this command, and
-    /// the following ones need that level.
+    /// Asks for the cluster's wire level; needs no session. A node below wire level 26 may not know this command. The
+    /// commands from `OpenHidden` to `Syncs` need level 26.
     Level,
     /// Like [`Command::Open`], with the keys in a database that clients cannot see.
     OpenHidden(SessionTerms),
@@ -95,11 +98,11 @@ pub(crate) enum Command {
     Ping { peers: Vec<NodeId>, count: u16, pause: Duration },
     /// Downloads padding from a peer for the given time. Returns [`Outcome::Rate`].
     Fetch(NodeId, Duration),
-    /// Asks whether the session is still alive at this node: it is refused once the lease has ended. Does not renew the
-    /// lease.
+    /// Sent by a peer before it cleans up, to learn whether the session still runs at this node. It is refused once the
+    /// lease has ended here, and does not renew the lease.
     Check,
-    /// Reserves the node against other link tests and comparisons for the given time, at most a [`LEASE`]. Zero
-    /// releases the reservation, which then cannot be renewed.
+    /// Reserves the node for a link test, so that no other test or comparison runs at the same time. The reservation
+    /// lasts for the given time, at most a [`LEASE`]. Zero releases it, and the same test then cannot renew it.
     Reserve(Duration),
 }
 
@@ -163,10 +166,10 @@ impl Command {
     }
 }
 
-/// A session's parameters, with which a node can undo the session by itself.
+/// A session's parameters. They tell a node all that it needs to undo the session by itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct SessionTerms {
-    /// The member that the lab is attached to, which relays the commands to the others.
+    /// The member to which the measuring process is connected. It relays the commands to the others.
     pub(crate) coordinator: NodeId,
     /// The number of probe keys.
     pub(crate) keys: usize,
@@ -177,22 +180,22 @@ pub(crate) struct SessionTerms {
     pub(crate) absent: Vec<NodeId>,
 }
 
-/// One node's share of a phase.
+/// The operations and settings of a phase at one node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    /// Overrides how writes spread: the direction of rounds, and whether writes are pushed at once.
+    /// Overrides the node's settings for the direction of rounds, and for whether writes are pushed at once.
     pub(crate) spreading: Option<(Strategy, bool)>,
     /// Seeds the values.
     pub(crate) seed: u64,
     pub(crate) value_bytes: usize,
-    /// In order of time.
+    /// The reads and writes, in order of time.
     pub(crate) steps: Vec<Step>,
     /// Further overrides. Needs wire level 22.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) variation: Option<Variation>,
 }
 
-/// The settings that a phase overrides besides the strategy. With `None`, each node keeps its own.
+/// The settings that a phase overrides besides `Plan::spreading`. Where a field is `None`, each node keeps its own.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Variation {
     pub(crate) interval: Option<Duration>,
@@ -227,12 +230,13 @@ pub(crate) enum Outcome {
     /// The cluster's wire level.
     Level(u8),
     Writes(Writes),
-    /// The number of each write in a shard that the node serves, and when it arrived there, if it has.
+    /// The numbers of the requested writes, each with the time at which it arrived at the node, if it has. Writes to
+    /// shards that the node does not serve are left out.
     Received(Vec<(usize, Option<Duration>)>),
     Syncs(Syncs),
     /// How long each answered read of the phase took.
     Waits(Vec<Duration>),
-    /// The wire level of each link, and the node's own highest.
+    /// The wire level of the link to each peer and, under the node's own id, the highest level that it supports.
     Levels(Vec<(NodeId, u8)>),
     /// One result for each peer of a `Ping`.
     Echoes(Vec<Echoes>),
@@ -261,7 +265,7 @@ pub(crate) enum Refusal {
 pub(crate) struct Description {
     pub(crate) mode: Mode,
     pub(crate) epoch: u32,
-    /// Why it cannot serve clients now.
+    /// Why the node cannot serve clients now, if it cannot.
     pub(crate) unready: Option<String>,
     /// The direction of rounds, and whether writes are pushed at once.
     pub(crate) spreading: (Strategy, bool),
@@ -270,7 +274,8 @@ pub(crate) struct Description {
     pub(crate) clock: Clock,
     /// The active members, up or down, with their names.
     pub(crate) members: Vec<(NodeId, String)>,
-    /// `None` for the default structure, which is all that wire level 21 can measure.
+    /// `None` for an unpartitioned cluster in which all nodes gossip with each other. At wire level 21, only such a
+    /// cluster can be measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) structure: Option<Structure>,
 }
@@ -294,7 +299,7 @@ pub(crate) struct Progress {
     pub(crate) state: u64,
     /// Protocol messages and bytes sent since the start of the phase.
     pub(crate) sent: (u64, u64),
-    /// In a partitioned cluster, the state of each shard that the node serves. `state` is then 0.
+    /// In a partitioned cluster, a hash like `state` for each shard that the node serves. `state` is then 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) shards: Vec<(ShardId, u64)>,
 }

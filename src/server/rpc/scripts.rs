@@ -31,7 +31,8 @@ impl Sha {
     }
 }
 
-/// Orders loads and flushes: milliseconds since 1970, raised above everything that the node has seen.
+/// A timestamp that orders loads and flushes: milliseconds since 1970, but always greater than any such timestamp that
+/// the node has seen.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CacheTime(pub(crate) u64);
 

@@ -15,13 +15,13 @@ pub(crate) struct Timeline {
     pub(crate) now: Duration,
     /// The cursor for the next request.
     pub(crate) cursor: u64,
-    /// Whether some notes were left out, to bound the work of recording and sending them.
+    /// Whether the recorder's rate limit has recently dropped notes.
     pub(crate) has_gaps: bool,
     pub(crate) notes: Vec<(Duration, Note)>,
 }
 
-/// One timeline entry. `identity` is derived from the message, and so matches its `Sent` note with its `Received` notes
-/// at other members. `narration` is the message in plain words.
+/// One timeline entry. `identity` is a number derived from the message, by which the dashboard pairs a `Sent` note with
+/// the `Received` notes of other members. `narration` is the message in plain words.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
     Sent {

@@ -18,7 +18,8 @@ use crate::storage::PAYLOAD_BYTES_MAX;
 
 /// How long a caller waits for a description.
 const DESCRIBE_TIME: Duration = Duration::from_secs(5);
-/// How long a caller waits for a slice or a batch. It stays below the 60 s for which an HTTP transfer may stall.
+/// How long a caller waits for the answer to `Slice` or `Restore`. It stays below the 60 s for which an HTTP transfer
+/// may stall.
 const CALL_TIME: Duration = Duration::from_secs(50);
 
 /// The most bytes of a slice. It leaves 128 KiB for the envelope, so that a slice fits both a frame of a backup and a
@@ -58,7 +59,7 @@ pub(crate) struct Described {
     pub(crate) store: StoreId,
     /// Whether the replica serves requests, and does not know of missing data.
     pub(crate) is_serving: bool,
-    /// The writes that it holds.
+    /// The replica's version vector.
     pub(crate) held: VersionVector,
 }
 
@@ -76,7 +77,8 @@ pub(crate) struct Slice {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Progress {
     pub(crate) counts: Restored,
-    /// How many cells it processed, in key order. If cells remain without an error, the replica has stopped serving.
+    /// How many of the batch's cells it has processed, in key order. If that is not all of them and `error` is `None`,
+    /// the replica has stopped serving.
     pub(crate) done: usize,
     pub(crate) error: Option<String>,
 }

@@ -1,8 +1,8 @@
 //! The queries and events of a watch: within a node, between nodes, and between a node and `quorumor watch`.
 //!
 //! A *watch* follows the keys with a prefix. A *feed* is its source of events at one node. A *mirror* is a watch that
-//! first lists the existing keys, and then follows their current values. A feed's events travel in batches, and a batch
-//! between nodes in *pieces*.
+//! first lists the existing keys, and then follows their current values. A feed delivers its events in a `Batch`.
+//! Between nodes, an encoded batch is split into *pieces*.
 
 use std::time::Duration;
 
@@ -115,11 +115,11 @@ pub(crate) struct Piece {
     is_last: bool,
 }
 
-/// Splits an encoded message into pieces. It holds the bytes that are not sent yet.
+/// Splits an encoded message into pieces. It stores the bytes that are not sent yet.
 #[derive(Default)]
 pub(crate) struct Outbox(Bytes);
 
-/// Reassembles a message from its pieces. It holds the bytes that have arrived.
+/// Reassembles a message from its pieces. It stores the bytes that have arrived.
 #[derive(Default)]
 pub(crate) struct Inbox(Vec<u8>);
 
@@ -142,7 +142,7 @@ impl Query {
         !self.is_mirror() && self.database == Database::DEFAULT
     }
 
-    /// Returns a stored key without its database prefix, if the query covers it.
+    /// Returns a stored key without its database prefix, if the key matches the query.
     pub(crate) fn name<'a>(&self, stored: &'a [u8]) -> Option<&'a [u8]> {
         let (database, name) = Database::split(stored);
         (database == self.database && name.starts_with(&self.prefix) && !is_reserved(stored))

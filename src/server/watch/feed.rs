@@ -1,11 +1,16 @@
-//! A feed: the events for one watch from this node's replicas.
+//! A feed: produces the events for one watch from this node's replicas.
 //!
-//! A *mirror* is a watch that keeps a copy of the values, so its feed also lists the existing keys. The feed starts to
-//! queue changes before it lists, and reads a value only when its event is taken. So the last event of a key always has
-//! the replica's present value, however listing and writes interleave.
+//! The replicas put their changes into the feed's `ChangeQueue`, and the watch takes them in a `Batch` of events. For
+//! an ordinary watch, that is all.
 //!
-//! Reading a large collection keeps the shard locked. So after such a read the mirror *pauses* for a multiple of the
-//! time that the read took, its *cost*. Changed large keys wait for the end of the pause (`host::change_queues`).
+//! A *mirror* is a watch that keeps a copy of the values. Its feed also lists the existing keys, while clients go on
+//! writing. No change may be missed, so the feed starts to queue changes before it lists. No old value may overwrite a
+//! newer one, so only keys are queued, and a value is read when its event is taken. The last event of a key therefore
+//! always has the replica's present value.
+//!
+//! Reading a large collection keeps the shard locked, and a mirror must read it again after every change. To limit
+//! that, the mirror *pauses* after such a read, for a multiple of the time that the read took, its *cost*. During the
+//! pause, changed large keys wait and small ones are still delivered (`host::change_queues`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,28 +33,32 @@ use crate::server::host::{moment, wall};
 use crate::server::requests::listing::{self, Page};
 use crate::server::rpc::watch::{Batch, Event, PIECE_BYTES, Query, Status};
 
-/// How often a busy or stalled feed checks that its replicas can report all changes. An idle feed is woken instead.
+/// How often a feed that is delivering events or is stalled runs `check_replicas`. An idle feed does not poll, and is
+/// woken when there is an outage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a batch may scan for keys with a rare prefix before it yields its thread to the executor.
+/// After this time, a call of `read_values` scans no further pages. Otherwise it could occupy its thread for long if
+/// few keys have the watch's prefix.
 const SEARCH_TIME: Duration = Duration::from_millis(2);
 
 /// A batch of values ends after this size.
 const BATCH_BYTES: usize = 4 * PIECE_BYTES;
 
-/// The cap on a read's cost, per byte of its value. A read takes longer only if its thread was preempted, and the cap
-/// keeps that from inflating the pause.
+/// The most that a read counts as having cost, per byte of its value. A read takes longer than this only if its thread
+/// was preempted, and that time should not lengthen the pause.
 const COST_PER_BYTE_MAX: Duration = Duration::from_nanos(20);
 
-/// Follows some shards until it is dropped.
+/// Reports the changes in some of this node's replicas, until it is dropped.
 pub(super) struct Feed {
     admin: Arc<Admin>,
     queue: Arc<ChangeQueue>,
     /// The `SCAN` cursor of each shard that is not fully listed yet.
     cursors: Vec<(ShardId, u64)>,
-    /// The keys of the listing's last page that are not read yet.
+    /// The keys from the last `SCAN` page whose values are not read yet.
     unread_keys: Vec<Vec<u8>>,
+    /// The status that the last `Batch` reported.
     status: Status,
+    /// When `check_replicas` last ran.
     checked_at: Instant,
 }
 
@@ -75,6 +84,7 @@ impl Feed {
             let (before, batch) = (self.status.clone(), self.take_batch());
             match batch.status {
                 _ if batch.has_update(&before) => return batch,
+                // If large keys are waiting for a pause to end, wake up at its end even without a new change.
                 Status::Live => match self.queue.next_deferred(Instant::now()) {
                     Some(pause) => _ = timeout(pause, self.queue.woken()).await,
                     None => self.queue.woken().await,
@@ -84,13 +94,16 @@ impl Feed {
         }
     }
 
-    /// Takes the events that are ready. A mirror's first batch has no values, because the feed must first check that
-    /// its replicas are complete. The watch resets its reader only after that.
+    /// Takes the events that are ready, and updates the status.
+    ///
+    /// A mirror's first batch has no values, and only reports whether the replicas have all the data. That lets the
+    /// watch wait for a good source before it tells its reader to discard the old copy.
     pub(super) fn take_batch(&mut self) -> Batch {
         let mut batch = Batch { events: self.queue.take_events(), status: self.status.clone() };
         let is_running = matches!(self.status, Status::Listing | Status::Live);
         if is_running && self.queue.query.is_mirror() {
-            // The result is ignored: a replica that is gone reports the loss through the queue.
+            // If a replica is gone, this ends early. Its removal has put `Event::Lost` into the queue, so there is
+            // nothing to handle here.
             self.read_values(&mut batch.events);
         }
         let is_check_due =
@@ -112,8 +125,9 @@ impl Feed {
             Ok(replicas) => replicas,
             Err(shard) => return Some(Status::Ended(format!("shard {shard} is moving"))),
         };
-        // A wait such as a mode switch only delays changes, so it does not stall a running feed. A mirror must not
-        // start from a partial copy, so a starting mirror stalls on any wait.
+        // `Waiting` means that a replica delays requests for a while, as in a mode switch. Changes then only come
+        // later, so a running feed stalls only at the worse level, `Blocked`. But a waiting replica may have just part
+        // of the data, and a mirror must not start from that, so a starting mirror stalls at `Waiting` too.
         let is_starting = self.status == Status::Opening && self.queue.query.is_mirror();
         let stall_threshold = if is_starting { Service::Waiting } else { Service::Blocked };
         let why = replicas.iter().find_map(|replica| {
@@ -130,7 +144,8 @@ impl Feed {
         why.map(Status::Stalled)
     }
 
-    /// Reads changed and listed keys alternately, so that neither kind starves. Returns `None` if a replica is gone.
+    /// Adds events with the values of changed keys and of listed keys. It takes one of each in turn, so that neither
+    /// kind starves. Returns `None` if a replica is gone.
     fn read_values(&mut self, events: &mut Vec<Event>) -> Option<()> {
         let (began, mut bytes) = (Instant::now(), 0);
         while bytes < BATCH_BYTES {
@@ -157,7 +172,7 @@ impl Feed {
         Some(())
     }
 
-    /// Scans the next page of keys into `unread_keys`.
+    /// Scans the next page of keys into `unread_keys`. Returns `None` if the replica is gone.
     fn list_page(&mut self) -> Option<()> {
         let (shard, cursor) = *self.cursors.last()?;
         let (replica, pattern) =
@@ -172,11 +187,12 @@ impl Feed {
         Some(())
     }
 
-    /// Reads a changed key, unless it is a large collection that has to wait for the queue's pause.
+    /// Adds an event with the value of a changed key. A large collection is put back into the queue if the mirror is
+    /// paused. Otherwise reading it starts or extends a pause.
     fn read_changed(&self, key: &Key, wall: WallTime, events: &mut Vec<Event>) -> Option<()> {
         let name = self.queue.query.name(key)?;
         let replica = self.admin.replicas.of_key(name)?;
-        // A stream (`Kind::Other`) is always cheap, because only its type is read.
+        // A stream (`Kind::Other`) never counts as large, because only its type is read.
         let is_read_whole = |kind: Kind| kind != Kind::Other;
         let is_large = replica.reader.is_large(key)
             && replica.reader.kind(key, wall).is_some_and(is_read_whole);
@@ -191,7 +207,7 @@ impl Feed {
         Some(())
     }
 
-    /// Returns the event with a key's value, and the read's cost: how long it held the shard's lock, capped by
+    /// Returns the event with a key's value, and the read's cost: how long it kept the shard locked, capped by
     /// `COST_PER_BYTE_MAX`.
     fn read_value(&self, name: &[u8], wall: WallTime) -> Option<(Event, Duration)> {
         let replica = self.admin.replicas.of_key(name)?;

@@ -1,11 +1,13 @@
 //! Follows the keys of all shards from one node, for `quorumor watch`, `Db::watch` and `Db::mirror`.
 //!
-//! Each shard has one *source* of events, so a key's events keep their order. The source is a `feed` at this node, or a
-//! feed at a peer, which that peer keeps in `leases` while `remote` polls it. Replicas apply writes at different times,
-//! so a change of source is a *gap*: events may be missing.
+//! For each shard, a watch reads the changes of one replica, so a key's events keep their order. A *source* delivers
+//! the changes of one or more such replicas at the same node. A local source is a `Feed`. For a source at a peer, the
+//! peer runs the feed (`leases`), and this node polls it (`remote`). Replicas apply writes at different times, so
+//! events may be missed when a shard gets another source. The watch reports that as a *gap*.
 //!
-//! A *mirror* is a watch that follows current values rather than single changes. After any gap it starts over. Events
-//! are produced on demand, so a slow reader costs only its bounded queues.
+//! A *mirror* is a watch that follows current values rather than single changes. It begins by *listing* the existing
+//! keys with their values, and starts over after any gap. Events are produced on demand, so a slow reader costs only
+//! its bounded queues.
 
 mod feed;
 pub(crate) mod leases;
@@ -32,7 +34,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 const LOST_REASON: &str = "more changes came than were read, or a replica has resynced";
 
-/// Starts a watch. The stream never ends, and its items are never empty. It covers the local replicas' changes from
+/// Starts a watch. The stream never ends, and its items are never empty. It reports the local replicas' changes from
 /// this call on. A mirror opens its sources only when it is first polled, and then lists the existing keys.
 pub(crate) fn start(admin: &Arc<Admin>, query: Query) -> Boxed<Vec<Event>> {
     let (admin, sources) = (Arc::clone(admin), VecDeque::new());
@@ -66,7 +68,7 @@ enum Phase {
 
 struct Source {
     shards: Vec<ShardId>,
-    /// The source's batches. When this stream ends, the shards get new sources.
+    /// The source's events, in batches that also report its status. When this stream ends, the shards get new sources.
     batches: Boxed<Batch>,
     status: Status,
     /// Whether the source began later than the watch, and the reader has yet to be told so with `Event::Lost`.
@@ -89,19 +91,21 @@ impl Watch {
         std::mem::take(&mut self.events)
     }
 
-    /// Starts or restarts a mirror. It resets the reader's values only once every shard is able to replace them.
+    /// Starts or restarts a mirror. `Event::Reset` makes the reader discard its values, so it is sent only once every
+    /// shard has a source that can list them again.
     async fn start_mirror(&mut self) -> Result<(), String> {
         if self.phase == Phase::Gap {
             task::sleep(RETRY_PAUSE).await;
         }
-        // In strong mode, a read makes the voters that answer it apply all acknowledged writes. So make a cheap read of
-        // the watched shards first: of one shard if the prefix has a hash tag, and otherwise of all.
+        // The listing should include all acknowledged writes. In strong mode, a voter applies those before it answers a
+        // read. So first make a cheap read of the watched shards: `TYPE` if the prefix has a hash tag, which selects
+        // one shard, and otherwise `DBSIZE`, which goes to all.
         let prefix = Argument(&self.query.prefix);
         let read = if hash_tag(&prefix).is_some() { Keys::Type(prefix) } else { Keys::Size };
         let outcome = self.admin.requests.execute(Operation::Keys(read)).await;
         diagnosis::explain(&self.admin, outcome).checked().map_err(|why| why.to_string())?;
         self.open_sources(self.shards());
-        // A source's first batch has no values, and says whether its replicas are complete.
+        // A source's first batch has no values. It says whether its replicas may be missing writes.
         for source in &mut self.sources {
             let batch = source.batches.next().await.ok_or(LOST_REASON)?;
             gap_reason(&batch).map_or(Ok(()), Err)?;
@@ -175,8 +179,8 @@ impl Watch {
         }
         for (node, shards) in by_node {
             let (query, is_local) = (self.query.clone(), node == Some(host.id));
-            // Only a local feed that opens with the watch misses nothing. A mirror makes up for a late start by
-            // listing.
+            // A feed at a peer, or one that replaces an earlier source, misses the changes from before it opens. That
+            // does not matter to a mirror, which lists the current values.
             let missed_start = !query.is_mirror() && (!is_local || self.phase != Phase::Starting);
             let batches = match node {
                 None => {

@@ -1,7 +1,8 @@
 //! Polls a *feed*, a watch's source of events, at a peer, for the shards that this node does not hold.
 //!
-//! From wire level 25 the peer keeps the feed under a lease, and sends each batch of events in pieces. A peer of level
-//! 24, which is release 0.5.0, has an older request that serves only plain watches of database 0.
+//! From wire level 25 the peer keeps the feed under a lease, and drops it if this node stops asking. It sends each
+//! batch of events in pieces, which an `Inbox` reassembles. A peer of level 24, which is release 0.5.0, has an older
+//! request that serves only plain watches of database 0.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -57,7 +58,7 @@ impl Remote {
             }
             self.status = batch.status.clone();
             let mut sending = pin!(sender.send(batch));
-            // While a slow reader leaves the channel full, keep the feed's lease alive.
+            // While a slow reader leaves the channel full, renew the feed's lease every `PEER_TIME`.
             while timeout(PEER_TIME, &mut sending).await.is_err() {
                 self.call(Request::Renew).await;
             }

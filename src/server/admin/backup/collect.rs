@@ -1,8 +1,9 @@
 //! Reads a partitioned cluster for a backup: one shard after another, each from one replica.
 //!
-//! A shard's *source* is a serving replica that holds every write that the reachable serving replicas held when the
-//! search for it began. The source is read in slices, each of which ends with the cursor for the next. With `quorumor
-//! backup --local`, the sources are simply this node's replicas.
+//! Each shard is read from one replica, its *source*. To find it, the collector asks the reachable serving replicas
+//! which writes they have, and waits until one of them has all of those. The source is read in *slices* of whole keys,
+//! each of which ends with the cursor for the next. With `quorumor backup --local`, the sources are simply this node's
+//! replicas.
 //!
 //! The collector keeps a local source alive with an `Arc`, so the backup continues even if that replica moves away. If
 //! a remote source is lost after its first slice, the backup fails. Another replica cannot continue from the cursor,
@@ -130,12 +131,12 @@ impl Collector {
         }
     }
 
-    /// Asks the replicas which writes they hold, and then waits up to `CATCH_UP_TIME` for one serving replica that
-    /// holds all of those of the serving replicas.
+    /// Asks the replicas which writes they have. Then waits up to `CATCH_UP_TIME` until one serving replica has every
+    /// write that any serving replica reported.
     ///
-    /// With `includes_non_serving`, it must also hold the writes of the other replicas, since a leaving replica is
-    /// usually about to hand its writes over. If that replica's node was retired, they never arrive, so only the first
-    /// attempt sets this.
+    /// With `includes_non_serving`, the source must also have the writes of the replicas that do not serve, since a
+    /// leaving replica is usually about to hand its writes over. But if that replica's node was retired, they never
+    /// arrive, so only the first attempt sets this.
     async fn find_source(&self, shard: ShardId, includes_non_serving: bool) -> Option<Source> {
         let deadline = Instant::now() + CATCH_UP_TIME;
         let mut reads_first = true;

@@ -2,8 +2,8 @@
 //!
 //! A node that knows that its copy is partial refuses, so that a good backup is not replaced by a bad one. A `Gap` is
 //! the reason why a copy is known to be partial. A node that may only be stale makes the backup with a warning, because
-//! operators must be able to rescue data from broken clusters. In a partitioned cluster, each replica checks itself for
-//! a gap in `transfer`.
+//! operators must be able to rescue data from broken clusters. In a partitioned cluster, each replica also checks its
+//! own copy when the backup asks it (module `transfer`).
 
 use crate::protocol::diagnosis::Service;
 use crate::protocol::model::replica_state::Gap;
@@ -51,8 +51,8 @@ pub(super) fn check(
         return Err(Partial(*gap));
     }
     let diagnosis = diagnosis::of(admin);
-    // A degraded node may lack the writes of a member that is away, but only in eventual mode. In strong mode such a
-    // member has no writes of its own.
+    // A degraded node may lack the writes of a member that is away, but only in eventual mode (`is_local`). In strong
+    // mode all writes go through the log, so no acknowledged write exists only at that member.
     let has_eventual_replica = || replicas.iter().any(|it| it.is_local());
     let may_be_stale = !diagnosis.is_serving()
         || (diagnosis.service == Service::Degraded && has_eventual_replica());

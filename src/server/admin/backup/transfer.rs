@@ -1,4 +1,8 @@
-//! The requests of a partitioned backup or restore to one replica: `call` sends them, and `serve` answers them.
+//! The requests by which a backup or a restore of a partitioned cluster reaches a shard's replica, which may be on
+//! another node. `call` sends them, and `serve` answers them.
+//!
+//! A backup asks a shard's replicas to describe themselves, picks one, and reads its cells in *slices* of whole keys. A
+//! restore sends a replica the cells to write.
 //!
 //! A replica keeps no state between requests, so a caller that disappears leaves nothing behind.
 
@@ -25,7 +29,8 @@ use crate::server::rpc::transfer::{Described, Progress, Request, Response, Slice
 
 /// How long a replica in strong mode waits for the quorum read that brings it up to date.
 const READ_TIME: Duration = Duration::from_secs(3);
-/// How long a replica may take to restore a batch of cells. The caller waits longer, so that it learns of the timeout.
+/// How long a replica may take to restore the cells of one request. The caller waits longer, so that it still gets the
+/// response that reports this timeout.
 const WORK_TIME: Duration = Duration::from_secs(45);
 /// How often a caller checks that the replica's node still has a link.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,6 +59,7 @@ pub(super) async fn call(
 
 /// Answers a request for this node's replica of `shard`.
 pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request) -> Response {
+    // `is_placed` is true for a data shard of a partitioned cluster, and so rules out the control shard.
     let Some(replica) = replicas.get(shard).filter(|replica| replica.is_placed) else {
         return Response::Absent;
     };
@@ -66,7 +72,8 @@ pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request)
     }
 }
 
-/// Returns one slice of a replica's user keys, starting at `cursor`.
+/// Returns one slice of a replica's user keys, starting at `cursor`. `store` is the id that the replica had when the
+/// backup began. A restart or a resync changes the id and invalidates cursors, so this then fails.
 pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Result<Slice, String> {
     let guard = replica.lock();
     if StoreId::of(guard.shard()) != store || !guard.shard().state().may(Duty::Export) {
@@ -79,12 +86,14 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
     Slice::of(cells, next)
 }
 
-/// Returns the replica's version vector, and whether it can be a backup's source: it serves, and does not know of
-/// missing data (a `gap`).
+/// Returns the replica's version vector, and whether it can be a backup's source: it must serve requests, and must not
+/// know of any data that it lacks (a `gap`). With `reads_first`, a replica in strong mode first catches up with the
+/// log.
 async fn describe(replica: &Replica, reads_first: bool) -> Described {
     let is_eventual = || replica.is_local();
     if reads_first && !is_eventual() && replica.lock().shard().has_quorum() {
-        // A quorum read brings the replica up to date. If it fails, the backup has only the slots applied so far.
+        // Any read will do, because a quorum read makes the replica apply all decided slots. If it fails, the backup
+        // has only the slots applied so far.
         let _ = timeout(READ_TIME, replica.execute(Operation::Keys(Keys::Size))).await;
     }
     let guard = replica.lock();
@@ -115,8 +124,11 @@ async fn restore(replica: &Replica, records: &[u8]) -> Progress {
     Progress { counts, done: cell_count - cells.len(), error }
 }
 
-/// Returns the error text for a batch whose outcome is unknown. If `cells` has a key that is larger than a slice and
-/// has several cells, the text warns of it. Such a key may be restored in several writes, and so may be incomplete.
+/// Returns the error text for a restore request that has timed out, so that it is unknown which of `cells` were
+/// written.
+///
+/// A large collection may be restored in several writes, and the timeout may have come between two of them. So the text
+/// names the first key that is larger than a slice, if that key has several cells, and warns that it may be incomplete.
 pub(super) fn timeout_message(cells: &VecDeque<BackedUp>) -> String {
     let mut text = "the replica did not answer in time".to_owned();
     let cells: Vec<_> = cells.iter().collect();

@@ -35,7 +35,7 @@ pub(crate) async fn write(
             guard.change(|shard, now, output| shard.restore(now, cells, BATCH_BYTES, total, output))
         };
         match restored {
-            // The shard writes nothing directly in strong mode, or while it holds requests.
+            // The shard refuses direct writes in strong mode, and while it makes requests wait, as during a switch.
             Err(RestoreRefused::Strong) => restore_through_log(replica, cells, total).await?,
             restored => restored.map_err(RestoreError::Refused)?,
         }
@@ -60,7 +60,8 @@ async fn restore_through_log(
         RestoreBatch::take(cells, value_bytes_max, &mut counts).map_err(RestoreError::Refused)?;
     let is_split = parts.len() > 1;
     for mut part in parts {
-        // A later part must add to the key that an earlier part has created, and not skip it as already present.
+        // A restore skips keys that already exist. So mark a later part of a key that an earlier part has created, or
+        // it would be skipped too.
         part.continues = counts.restored > 0;
         let (key, moment) = (part.key(), moment());
         let propose = |guard: &mut ShardGuard<'_>, token| {

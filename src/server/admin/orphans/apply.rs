@@ -1,10 +1,10 @@
 //! Runs `quorumor orphans --apply`: writes a node's orphans into the cluster, one batch of keys at a time.
 //!
-//! The protocol calls this *adopting* the orphans. The replica that keeps them may no longer serve its shard, so a
-//! batch is submitted like a client's write, and is routed to a replica that does.
+//! The protocol calls this *adopting* the orphans. The replica that stores them may no longer serve its shard, if the
+//! shard has moved. So each batch is submitted like a client's write, and is routed to a replica that does.
 //!
 //! The batch's orphans are marked as applied after the reply. A crash in between is harmless, because a batch can
-//! safely be applied twice.
+//! safely be applied twice. Once all of a replica's orphans are applied, they are *dismissed*, that is, deleted.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub(crate) struct Apply {
     overwrites: bool,
     /// The cluster's wire level.
     level: u8,
-    /// The replicas that are not finished. The last is the current one.
+    /// The replicas whose orphans are still to be applied. They are taken from the end.
     replicas: Vec<Arc<Replica>>,
     /// The last key that was tried at the current replica.
     last_key: Option<Key>,
@@ -74,7 +74,7 @@ pub(crate) struct LevelTooLow(u8);
 type KeyOrphans = (Key, Vec<Orphan>);
 
 impl Apply {
-    /// With `overwrites`, orphans also replace newer writes. Fails below wire level 22, which added the applying step.
+    /// With `overwrites`, orphans also replace newer writes. Fails below wire level 22, which added `Step::Adopt`.
     pub(crate) fn new(admin: &Arc<Admin>, overwrites: bool) -> Result<Self, LevelTooLow> {
         let level = admin.replicas.home.lock().shard().wire_level();
         if level < LEVEL_22 {
@@ -96,8 +96,9 @@ impl Apply {
                 }
             }
         } else if dismiss_if_applied(&replica) {
-            // Wait until the dismissal is durable, but ignore errors. A replica that was kept only for its orphans may
-            // be deleted at once, and the orphans are already durably marked as applied.
+            // Wait until the dismissal is durable, but ignore an error. One can occur because a replica that was kept
+            // only for its orphans may be deleted as soon as they are dismissed. It does no harm, because the orphans
+            // are already durably marked as applied.
             let _ = replica.synced().await;
         }
         // This replica is finished or has failed. Go on with the next one.

@@ -1,7 +1,7 @@
 //! Checks whether the live replicas of every shard hold the same data.
 //!
-//! The result has the same form as without shards: one pair of hashes per node (its `Opinion`), which must all be
-//! equal.
+//! The result has the same form as in an unpartitioned cluster. Each node has an `Opinion`, which consists of a hash of
+//! its version vectors and a fingerprint of its data. The replicas agree if all opinions are equal.
 
 use std::time::{Duration, Instant};
 

@@ -11,6 +11,7 @@ pub(crate) struct ShardCounts {
     pub(crate) total: usize,
     /// The shards of which this node has a replica, in any role.
     pub(crate) held: usize,
+    /// The shards with a move in progress.
     pub(crate) moving: usize,
     /// Still being set up (not `is_open`), or without a serving replica that this node can reach.
     pub(crate) unavailable: usize,

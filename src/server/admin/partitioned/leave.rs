@@ -6,8 +6,10 @@
 //! operator cannot cancel it.
 //!
 //! A node that only *stops* keeps its replicas, and first waits until other nodes can serve without it. An in-memory
-//! node would lose its replicas, so it *evacuates*. It sets the draining mark too, but waits only until it has handed
-//! over each shard's last copy and the votes that a quorum needs.
+//! node would lose its replicas, so it *evacuates*. It sets the draining mark too, but does not wait for all moves. It
+//! waits only until it has handed over the replicas that are a shard's last copy, and the votes that a quorum needs.
+//!
+//! The module `drain` is about something else: it waits until peers have a copy of a stopping replica's writes.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -68,8 +70,8 @@ pub(crate) enum DrainError {
 /// Tracks whether a stopping node's hand-over still advances.
 struct Progress {
     deadline: Instant,
-    /// The table's version plus the applied slots of this node's logs. A move raises the former, and a change of voters
-    /// the latter, so any change of the sum counts as progress.
+    /// The table's version plus the number of slots that this node's logs have applied. A move raises the version, and
+    /// a change of voters is applied as a slot. So any change of the sum counts as progress.
     steps: u64,
     /// When the hand-over counts as stalled, unless it makes progress first.
     stalls_at: Instant,
@@ -80,13 +82,14 @@ impl Progress {
         Self { deadline, steps: 0, stalls_at: Instant::now() + STALL_TIME }
     }
 
-    /// Returns how long one step may take.
+    /// Returns how long a single operation, such as an edit of the table, may take.
     fn step_timeout(&self) -> Duration {
         STALL_TIME.min(self.deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// Records any progress since the last call. Returns whether waiting is still worthwhile: the table can change, the
-    /// hand-over has not stalled, and the deadline has not passed.
+    /// Records any progress since the last call. Sending a delta counts as progress too. Returns whether waiting is
+    /// still worthwhile: the control shard has a quorum to change the table, the hand-over has not stalled, and the
+    /// deadline has not passed.
     fn is_advancing(&mut self, replicas: &Replicas, overview: &Overview) -> bool {
         let replicas = replicas.data();
         let slots = replicas.iter().filter_map(|it| it.lock().shard().strong_status().applied);
@@ -103,7 +106,8 @@ impl Progress {
 }
 
 impl Partitioned {
-    /// Whether this node leaves by draining. Otherwise no shards are assigned yet, and it only has to leave the roster.
+    /// Whether this node has to move replicas away before it leaves. If no shards are assigned yet, it only has to
+    /// leave the roster.
     pub(crate) fn leaves_by_moves(&self) -> bool {
         !self.partition.table().table.shards.is_empty() || !self.replicas.data().is_empty()
     }
@@ -161,6 +165,8 @@ impl Partitioned {
 
     /// Drains this node and waits until it has left. Cancels the drain if it takes longer than `within`.
     pub(super) async fn leave_by_moves(&self, within: Duration) -> Result<(), LeaveError> {
+        // `LeaveError` has no variant for unfinished moves. `NotCovered` says that peers have not confirmed this node's
+        // writes in time.
         let timed_out = LeaveError::NotCovered { within };
         let version = self.begin_leave().await.map_err(|error| match error {
             DrainError::TooFew { .. } => LeaveError::Alone,
@@ -171,7 +177,8 @@ impl Partitioned {
         }
         match self.cancel_leave().await {
             Ok(()) | Err(DrainError::NotLeaving) => Err(timed_out),
-            // The drain could not be cancelled, usually because it is in its last step. Give that time to finish.
+            // The drain could not be cancelled, usually because the node is already leaving the roster. Give it time to
+            // finish that.
             Err(_) => timeout(ATTEMPT_TIME, self.host.stopping.left())
                 .await
                 .map_err(|_| LeaveError::Leaving),
@@ -194,14 +201,16 @@ impl Partitioned {
         let copies: Vec<_> = self.replicas.data().into_iter().map(spawn).collect();
         let mut handovers = join_all(copies).await;
         let overview = self.partition.overview();
-        // Correct the results by the placement table, so that the log warns of the right keys.
+        // `await_copy` only knows whether some peer has confirmed a replica's writes. Correct its results by the
+        // placement table, so that the warning below is about the keys that really depend on this node.
         for (replica, handover) in &mut handovers {
             match overview.table().placement(replica.id) {
                 // The replica was moved away, so the shard no longer depends on this copy.
                 Some(placement) if placement.role(overview.me).is_none() => {
                     *handover = Handover::Confirmed
                 }
-                // A peer that has confirmed may be a replica that is still joining, and cannot serve the shard.
+                // This is the shard's only serving replica. A peer that has confirmed may be a replica that is still
+                // joining, and cannot serve the shard.
                 Some(placement) if departure::is_last_copy(&overview, placement) => {
                     *handover = Handover::Alone
                 }
@@ -217,9 +226,9 @@ impl Partitioned {
         }
     }
 
-    /// Hands over what an in-memory node must not take with it when it stops: the last copy of a shard, and its vote in
-    /// a shard with fewer than three voters. Gives up as soon as no node is left to take them, as when all stop
-    /// together.
+    /// Hands over what the cluster would miss once this in-memory node has stopped: the last copy of a shard, and its
+    /// vote in a shard with fewer than three voters, whose quorum needs every vote. Gives up as soon as no node is left
+    /// to take them, as when all stop together.
     async fn evacuate(&self, deadline: Instant) {
         let overview = self.partition.overview();
         let shards_needing_vote = self
@@ -247,8 +256,8 @@ impl Partitioned {
                 latest.shards_where(|_, placement| departure::is_evacuating(&overview, placement));
             if table.version >= version && pending.is_empty() {
                 if latest.shards_of(overview.me).is_empty() {
-                    // The node is fully drained, so `leave_when_drained` makes it leave. Give that a moment, but
-                    // stopping is safe either way.
+                    // The node has no replica left, so the task `leave_when_drained` makes it leave the roster. Wait
+                    // briefly for that. Stopping is safe even if it does not happen.
                     let _ = timeout(step_timeout, self.host.stopping.left()).await;
                 }
                 return;
@@ -312,8 +321,8 @@ impl Partitioned {
 
     /// Leaves the control shard, if the latest table still asks for that.
     async fn finish_leave(&self) {
-        // This node's copy of the table may be stale, and show the mark of an earlier or a cancelled drain. `edit`
-        // commits through the log, so it checks the latest table.
+        // This node's copy of the table may be stale, and show the mark of an earlier or a cancelled drain. So check
+        // again inside `edit`, which changes nothing here, but commits through the log and thus sees the latest table.
         let Ok((true, _)) = self.partition.edit(|table| is_drained(table, self.host.id)).await
         else {
             return;
@@ -323,8 +332,9 @@ impl Partitioned {
             Err(LeaveError::Leaving) => {}
             Err(error) => {
                 log::warn!("cannot leave yet: {error}");
-                // The other nodes remove the draining mark as soon as they see that this node has left. The failed
-                // attempt was undone, so restore the mark for the next one.
+                // The attempt may have announced in the roster that this node has left, and then taken that back. The
+                // other nodes remove the draining mark as soon as they see the announcement. Set it again, or there
+                // would be no further attempt.
                 if let Err(error) =
                     self.partition.edit(|table| mark_draining(table, self.host.id)).await
                 {

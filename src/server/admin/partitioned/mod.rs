@@ -58,7 +58,8 @@ impl Partitioned {
         Self { host, replicas, partition, members, has_been_ready: AtomicBool::new(false) }
     }
 
-    /// Starts to follow the placement table. Called once the node has its links.
+    /// Starts to act on the placement table, and the task that makes this node leave once its replicas have been moved
+    /// away. Called once the node has its links.
     pub(crate) fn start(self: &Arc<Self>) {
         self.partition.start();
         task::spawn(leave::leave_when_drained(Arc::downgrade(self)));

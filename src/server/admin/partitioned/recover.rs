@@ -2,12 +2,13 @@
 //!
 //! 1. Every node that can be reached lists its replicas (the *survey*). If the control shard and all data shards have
 //!    their majorities, there is nothing to do.
-//! 2. The control shard becomes a new generation, in strong mode, which retires the lost nodes. That happens even if it
-//!    has a quorum: a lost node that returns must not bring replicas of the old generation into the shards.
-//! 3. The placement table drops the lost replicas of the affected shards. A shard without a serving replica continues
-//!    with the best copy that is left, or starts empty.
-//! 4. Each affected shard becomes a new generation at one of its replicas, the *coordinator*, and the table records its
-//!    new epoch.
+//! 2. The control shard starts a new generation, in strong mode, which retires the lost nodes. It does so even if it
+//!    still has a quorum. Otherwise a lost node that returns could bring replicas of the old generation into the data
+//!    shards.
+//! 3. Each data shard that has lost its majority has its lost replicas removed from the placement table. If it has no
+//!    serving replica left, it continues with the most complete other copy, or starts empty.
+//! 4. Each of those shards starts a new generation. One of its replicas, the *coordinator*, runs that recovery. The
+//!    table then records the shard's new epoch.
 //!
 //! Each step starts from what the nodes report, so running the command again finishes an interrupted recovery.
 
@@ -65,8 +66,9 @@ impl ClusterRecovery<'_> {
                 Ok(planned) => break planned,
                 Err(error) => error,
             };
-            // A refusal can be premature, because the failure detector may not have noticed a crash yet, so retry until
-            // it has had time to. Other errors, such as survivors that disagree on who is up, are retried for longer.
+            // `Refused` may be premature: a shard seems to have its majority until the failure detector notices the
+            // crash. So retry for `DETECTION_TIME`. Other errors, such as survivors that disagree on who is up, are
+            // retried for longer.
             let is_refusal = matches!(error, RecoverError::Refused(_));
             let retry_time = if is_refusal { DETECTION_TIME } else { AGREEMENT_TIME };
             if began.elapsed() >= retry_time {
@@ -90,8 +92,8 @@ impl ClusterRecovery<'_> {
         let control_plan = self.control().lock().shard().plan_forced_recovery(Mode::Strong)?;
         let plans = survey.plan(&self.table(), &BTreeSet::new());
         let plans = plans.map_err(|undecided| RecoverError::Blocked(undecided.to_string()))?;
-        // No data shard needs recovery. If the control shard also refuses an unforced plan, it still has its majority,
-        // and there is nothing to do.
+        // There is nothing to do if no data shard needs recovery, and the control shard does not either. To tell the
+        // latter, ask for a plan that is not forced: it is refused while the shard has its majority.
         if plans.is_empty() && self.control().lock().shard().plan_recovery(None).is_err() {
             return Err(RecoveryRefused::HasQuorum.into());
         }
@@ -124,9 +126,10 @@ impl ClusterRecovery<'_> {
     /// Steps 3 and 4. Returns the plans that were carried out. They may differ from the `expected` ones of step 1,
     /// because step 2 merges the survivors' control shards, and so may have brought a newer table.
     async fn recover_shards(&self, expected: &Plans) -> Result<Plans, String> {
-        // Step 2 has retired the lost nodes, so a shard in eventual mode may seem to have a majority again. But its
-        // survivors may have missed the epoch that the table records for it, which only step 4 repairs. So recover
-        // every shard that step 1 found without a majority, whatever it reports now.
+        // Step 3 surveys the nodes again. By then step 2 has retired the lost nodes, so a shard in eventual mode may
+        // count its survivors as a majority, and report that it needs no recovery. But the survivors may have missed a
+        // mode switch, and so be behind the epoch that the table records for the shard. Only step 4 repairs that. So
+        // recover every shard that step 1 found without a majority, whatever it reports now.
         let known_lost = expected.iter().filter(|(_, plan)| plan.action == Action::Recover);
         let known_lost = known_lost.map(|(shard, _)| *shard).collect();
         let (plans, mode, version) = retry(|| self.update_placement(&known_lost)).await?;
@@ -139,7 +142,8 @@ impl ClusterRecovery<'_> {
         for batch in work.chunks(SHARDS_AT_ONCE_MAX) {
             self.recover_batch(batch, mode, version).await?;
         }
-        // Step 3 could not request strong mode if a switch to eventual mode was still running. Do that now.
+        // Step 3 has tried to set the mode that the operator asked for. The table refuses strong mode while a switch to
+        // eventual mode is still running, so try again now.
         if let Some(to) = self.options.to.filter(|to| *to != mode) {
             let switch = |table: &mut Table| {
                 if table.switch_to(to) {
@@ -162,8 +166,8 @@ impl ClusterRecovery<'_> {
         }
     }
 
-    /// Step 3: updates the placement table. The shards in `known_lost` count as having lost their majority. Returns the
-    /// plans, the table's mode and its version.
+    /// Step 3: surveys the nodes again, and updates the placement table. The shards in `known_lost` count as having
+    /// lost their majority. Returns the plans, the table's mode and its version.
     async fn update_placement(
         &self,
         known_lost: &BTreeSet<ShardId>,
@@ -181,7 +185,8 @@ impl ClusterRecovery<'_> {
         Ok((plans, mode, version))
     }
 
-    /// Step 4 for some shards, each with its coordinator and all its serving replicas.
+    /// Runs step 4 for several shards in parallel. Each comes with its coordinator and all its serving replicas. `mode`
+    /// and `version` are those of the table after step 3.
     async fn recover_batch(
         &self,
         shards: &[(ShardId, NodeId, &Vec<NodeId>)],
@@ -207,8 +212,8 @@ impl ClusterRecovery<'_> {
                 }
             }
         }
-        // A replica drives its shard's moves and switches only once it has reached the epoch in the table. The
-        // survivors may have missed that epoch, so record the new one.
+        // A replica advances its shard's moves and switches only once its own epoch has reached the one in the table.
+        // The survivors may never reach the table's old epoch, so replace it with that of the new generation.
         let record_epochs = |table: &mut Table| {
             for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
                 if let Some(epoch) = epochs.get(&shard) {
@@ -246,8 +251,8 @@ impl ClusterRecovery<'_> {
         ))
     }
 
-    /// Reads the table directly from the control shard. The router's copy may be stale: a node that another recovery
-    /// has left behind (*superseded*) no longer updates it.
+    /// Reads the table directly from the control shard. The router has a copy too, but stops updating it if an earlier
+    /// recovery has continued without this node.
     fn table(&self) -> Table {
         StoredTable::read(self.control().lock().shard()).unwrap_or_default().table
     }

@@ -150,8 +150,8 @@ fn shard_status(
     placement: &Placement,
 ) -> ShardStatus {
     let serving = reports.serving(id, placement);
-    // `None` stands for mixed modes. Without a report, the table shows whether the shard has reached its mode
-    // (`is_settled`).
+    // `None` stands for mixed modes. If no serving replica has reported, go by the table: `is_settled` says that the
+    // shard has reached the table's mode.
     let mode = match serving.first() {
         Some((_, first)) => {
             serving.iter().all(|(_, report)| report.mode == first.mode).then_some(first.mode)

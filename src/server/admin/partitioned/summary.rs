@@ -39,6 +39,9 @@ pub(super) fn warning(partition: &Partition) -> Option<String> {
 
 /// Returns the cluster's mode, with zero counters for `add_log` to fill. Primaries and voters differ by shard, so none
 /// are listed.
+///
+/// The `posture` says how this node treats requests: they wait (`held`), run locally (`direct`), go to a voter
+/// (`forward`), or go through its own log (`log`).
 fn cluster_mode(overview: &Overview) -> StrongStatus {
     let (table, mode) = (overview.table(), overview.mode());
     // A switch waits for the members that are down and have a replica in a shard that has not switched yet.
@@ -77,8 +80,8 @@ fn cluster_mode(overview: &Overview) -> StrongStatus {
     }
 }
 
-/// Adds one replica's log to `sum`. The posture (how requests are answered) becomes `held` if any serving replica holds
-/// requests, and otherwise `log` if any answers through its log.
+/// Adds the counters of one replica's log to `sum`. The posture becomes `held` if requests wait at any serving replica,
+/// and otherwise `log` if any serving replica answers through its log.
 fn add_log(sum: &mut StrongStatus, shard: &Shard, is_serving: bool) {
     let log = shard.strong_status();
     sum.committed += log.committed;

@@ -30,8 +30,8 @@ pub(crate) async fn serve(router: &dyn Router, request: Request) -> Response {
     }
 }
 
-/// Waits until this node has table `version` and reaches the replicas in `survivors`, and then recovers the shard. Returns
-/// its new epoch.
+/// Recovers this node's replica of `shard`, and returns the shard's new epoch. It first waits until this node has at
+/// least `version` of the placement table, and the replica reaches those of all `survivors`.
 async fn recover_shard(
     router: &dyn Router,
     shard: ShardId,

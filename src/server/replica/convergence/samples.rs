@@ -1,8 +1,9 @@
 //! The bookkeeping of convergence sampling: a replica's samples in progress, and the results of all replicas of a node.
 //!
-//! A sampled write is *pending* until it has an outcome. Its sample is then *open* until every member has responded to
-//! an *arrival request*, which asks it to report when the write arrives. The *result* is the time from the write's
-//! issue to its last arrival, or `NOT_ARRIVED`.
+//! A sampled write is *pending* until it has an outcome. The node then sends each member an *arrival request*, which
+//! asks that member to respond as soon as it has the write. The sample is *open* until every member has responded. Its
+//! *result* is the time from the write's issue to its last arrival, or `NOT_ARRIVED` if the write was refused or timed
+//! out.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -34,17 +35,19 @@ const RECENT: Duration = Duration::from_secs(60);
 /// The maximum number of recent results: a minute at the highest sampling rate.
 const RECENT_MAX: usize = 600;
 
-/// The outcomes of a node's samples since its start. Clones of a histogram share their data.
+/// The statistics of a node's samples since its start. Clones of a histogram share their data.
 #[derive(Clone, Debug)]
 pub(crate) struct ConvergenceMetrics {
     /// The convergence times of all samples.
     pub(crate) all: Histogram,
-    /// The times until a write reached the peers that were linked when it was made. A sample that gets no such time is
-    /// counted in `peer_lost` or `timed_out` instead.
+    /// The times until a write reached all peers that were linked when its sample opened. If one of those peers does
+    /// not confirm the write, the sample counts in `peer_lost` or `timed_out` instead. A refused write, or a sample
+    /// that opened without any linked peer, counts only in `all`.
     pub(crate) linked: Histogram,
-    /// Samples during which one of those peers lost its link.
+    /// The samples during which one of those peers lost its link or stopped being a member, before it had confirmed.
     pub(crate) peer_lost: u64,
-    /// Samples that one of those peers did not confirm within [`TIMEOUT`].
+    /// The samples that one of those peers did not confirm within [`TIMEOUT`], and the sampled writes that had no
+    /// outcome by then.
     pub(crate) timed_out: u64,
 }
 
@@ -60,9 +63,10 @@ pub(crate) struct Results {
 /// A sampled write that has no outcome yet.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pending {
-    /// It waits for the log.
+    /// The write waits for the log, which will answer under this token.
     Proposed(Token),
-    /// It is a call in a router's batch.
+    /// In a partitioned cluster, the node `router` has sent the write here, as the request at index `call` of the batch
+    /// with the id `batch`.
     Routed { router: NodeId, batch: u64, call: u32 },
 }
 
@@ -88,13 +92,13 @@ pub(super) struct Samples {
 struct Sample {
     dot: Dot,
     issued: Time,
-    /// The members that have not confirmed the write, each with when it was sent an arrival request over its current
-    /// link, if it was.
+    /// The members that have not confirmed the write, each with the time at which it was sent an arrival request. The
+    /// time is `None` if no request has gone out over the member's current link.
     awaited: BTreeMap<NodeId, Option<Time>>,
-    /// The awaited members that were linked at the start. Empty once the sample's result for
-    /// [`ConvergenceMetrics::linked`] is decided.
+    /// The unconfirmed members that were linked when the sample opened. It is emptied when one of them loses its link,
+    /// so that the sample counts only once in `peer_lost`, and not in [`ConvergenceMetrics::linked`].
     linked: BTreeSet<NodeId>,
-    /// The latest arrival so far, counted from the issue.
+    /// The time from the write's issue to the latest of its arrivals so far.
     slowest: Duration,
 }
 
@@ -158,6 +162,7 @@ impl Samples {
         !self.open.is_empty()
     }
 
+    /// Records a sampled write that was refused. It never arrives anywhere, so its result is `NOT_ARRIVED`.
     pub(super) fn record_refusal(&mut self, now: Time) {
         self.results.lock().add(now, now, NOT_ARRIVED);
     }
@@ -193,8 +198,9 @@ impl Samples {
     pub(super) fn confirm(&mut self, id: u64, peer: NodeId, report: &ArrivalReport, now: Time) {
         let Some(sample) = self.open.get_mut(&id) else { return };
         let Some(sent_at) = sample.awaited.remove(&peer) else { return };
-        // The request and the response together travelled this long. The write arrived one return trip plus `ago`
-        // before now.
+        // Estimate when the write arrived, without comparing the two nodes' clocks. The time since the request, less
+        // the peer's wait, is what the request and the response spent travelling. That gives the response's one-way
+        // delay. The write arrived `ago` before the response left.
         let travelled = now.since(sent_at.unwrap_or(sample.issued)).saturating_sub(report.waited);
         let since_arrival = one_way(travelled, report.round_trip).saturating_add(report.ago);
         sample.slowest = sample.slowest.max(now.since(sample.issued).saturating_sub(since_arrival));
@@ -221,8 +227,8 @@ impl Samples {
         }
     }
 
-    /// Stops waiting for nodes that are no longer `members`, and calls `send_request` for each awaited member that has
-    /// no arrival request. `send_request` returns whether it sent one.
+    /// Stops waiting for nodes that are no longer `members`, and calls `send_request` for each unconfirmed member that
+    /// has no arrival request. `send_request` returns whether it sent one.
     pub(super) fn update_members(
         &mut self,
         now: Time,
@@ -245,7 +251,8 @@ impl Samples {
         });
     }
 
-    /// Counts the samples of the present mode that wait for a member without a link, or are older than `overdue_after`.
+    /// Counts the open samples that wait for a member without a link, and the open samples and pending writes that are
+    /// older than `overdue_after`. Writes from before the last mode switch are left out.
     pub(super) fn count_overdue(&self, now: Time, overdue_after: Duration) -> usize {
         let is_old = |issued: &Time| now.since(*issued) > overdue_after;
         let is_overdue =
@@ -311,11 +318,11 @@ mod tests {
     fn the_return_trip_is_subtracted() {
         let mut samples = Samples::new(Arc::default());
         let id = start(&mut samples, &[NEAR, FAR], &[NEAR, FAR]);
-        // 5 ms each way and 70 ms of waiting: held at 85 ms.
+        // 5 ms each way and 70 ms of waiting: the write arrived at 85 ms.
         samples.confirm(id, NEAR, &report(70, 0, 10), at(90));
         samples.confirm(id, NEAR, &report(500, 0, 10), at(100));
         assert!(results(&samples).is_empty());
-        // 50 ms each way: held at 60 ms.
+        // 50 ms each way: the write arrived at 60 ms.
         samples.confirm(id, FAR, &report(0, 0, 100), at(110));
         assert_eq!(samples.results.lock().recent(at(110)), [ms(85)]);
         assert!(samples.results.lock().recent(at(111) + RECENT).is_empty());

@@ -41,8 +41,8 @@ impl ArrivalRequests {
         self.origins.is_empty()
     }
 
-    /// Removes and returns the requests whose writes have arrived. If `holds` is true for a dot, it must be true for
-    /// all earlier dots of that origin.
+    /// Removes and returns the requests whose writes have arrived. If `has_arrived` is true for a dot, it must be true
+    /// for all earlier dots of that origin.
     pub(super) fn take_satisfied(&mut self, holds: impl Fn(Dot) -> bool) -> Vec<ArrivalRequest> {
         let mut satisfied = Vec::new();
         self.origins.retain(|&origin, requests| {

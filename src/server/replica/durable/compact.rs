@@ -1,7 +1,10 @@
 //! Compaction: writes a snapshot of the state when the journal has grown long, which frees the old segments.
 //!
-//! A task checks whether a snapshot is due every second, and whenever a new segment begins. A failed snapshot is
-//! retried, and clients whose writes are refused meanwhile get the reason.
+//! A task checks whether a snapshot is due every second, and whenever the journal begins a new segment. A failed
+//! snapshot is retried. If clients' writes are refused meanwhile, the error says why the snapshot failed.
+//!
+//! `live_bytes` is the estimated size of a snapshot of the present state. Whatever else the files take counts as
+//! journal.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -26,8 +29,8 @@ const JOURNAL_BYTES_MAX: u64 = 256 << 20;
 /// A journal shorter than this is not worth a snapshot: a few segments, including preallocated ones.
 const JOURNAL_BYTES_MIN: u64 = 40 << 20;
 
-/// The minimum journal size for a snapshot under write load. A snapshot every few seconds would take CPU time from the
-/// writes.
+/// Replaces `JOURNAL_BYTES_MIN` on a node that is not idle. With the lower minimum, heavy writing would cause a
+/// snapshot every few seconds, which takes CPU time from the writes.
 const JOURNAL_BYTES_MIN_BUSY: u64 = 128 << 20;
 
 /// A node that appends at most this many records between two checks counts as idle, because its own housekeeping writes
@@ -41,23 +44,24 @@ pub(super) const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 /// How many bytes of cells are copied out of the shard at a time. That takes under a millisecond.
 const SLICE_BYTES: usize = 256 * 1024;
 
-/// The space that the journal may need while a snapshot is written: the preallocated segment, and one more.
+/// How much the journal may grow while a snapshot is written: by the preallocated segment, and one more.
 const SEGMENTS_AHEAD_BYTES: u64 = 2 * SEGMENT_BYTES as u64;
 
 impl Durable {
     /// Closes the journal and unlocks the directory, once no snapshot writes to it. Blocks.
     pub(in crate::server) fn close(&self) {
         self.journal.close();
-        // The flag stays set, so no further snapshot begins.
+        // Wait for a running snapshot to end. `snapshotting` then stays set, so no further one begins.
         while self.snapshotting.swap(true, Ordering::AcqRel) {
             std::thread::sleep(Duration::from_millis(1));
         }
         self.journal.directory().unlock();
     }
 
-    /// Whether a snapshot is due, given the size of the files and of the live state.
+    /// Whether the journal is long enough for a snapshot. `disk_bytes` is the size of all files.
     ///
-    /// An idle node writes one sooner: it delays no client, and the next start has less to read.
+    /// A busy node waits until the journal is as large as the state. An idle node waits only for half of that: its
+    /// snapshot delays no client, and the next start has less to read. Both are subject to the `JOURNAL_BYTES_` limits.
     fn wants_snapshot(&self, disk_bytes: u64, live_bytes: u64, is_idle: bool) -> bool {
         let journal_bytes = disk_bytes.saturating_sub(live_bytes);
         let threshold = if is_idle {
@@ -68,19 +72,20 @@ impl Durable {
         journal_bytes >= threshold.min(JOURNAL_BYTES_MAX)
     }
 
-    /// Whether a snapshot is due to free disk space, which would end or prevent the refusal of writes.
+    /// Whether a snapshot is due because the disk is filling up.
     ///
-    /// `garbage` is the space that a snapshot would free. `space.margin` is the room that is kept for deletes between
-    /// the refusal of new data and the stop of the journal (`storage::reserve`).
+    /// When space runs short (`is_short`), the node refuses writes that add data, but still accepts deletes. Once the
+    /// journal has grown by another `space.margin` bytes, it stops altogether (`storage::reserve`). A snapshot can
+    /// prevent or end both, by freeing the `garbage`: the part of the files that the present state no longer needs.
     fn needs_space(&self, space: Space, began_segment: bool) -> bool {
         let garbage = self.sizes.garbage(self.journal.appended_bytes());
         let is_nearly_full =
             || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
-        // Without a refusal, a snapshot is worth writing only if it frees at least a quarter of its own size.
+        // Before writes are refused, a snapshot is worth writing only if it frees at least a quarter of its own size.
         let prevents_refusal =
             || began_segment && garbage >= self.sizes.live() / 4 && is_nearly_full();
-        // Once new data is refused, deletes can append about one `margin` before the journal stops. A snapshot that
-        // starts at half a margin of garbage leaves them the other half while it is written.
+        // While new data is refused, the records of deletes add to the garbage and use up the margin. Start the
+        // snapshot at half a margin of garbage, so that deletes can use the other half while it is written.
         garbage >= space.margin / 2 && (self.is_short() || prevents_refusal())
     }
 }
@@ -111,13 +116,16 @@ pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
         let (live_bytes, space) = (durable.sizes.live(), durable.journal.measure_space());
         let position = durable.journal.appended();
         let records = position.0 - std::mem::replace(&mut last_position, position).0;
-        // The tick after a new segment may come at once, so few records since then do not mean that the node is idle.
+        // If a new segment caused the previous check, the tick may follow it at once. Few records in so short a time do
+        // not mean that the node is idle.
         let began_segment_before = std::mem::replace(&mut began_segment_last_time, began_segment);
         let is_idle = !began_segment && !began_segment_before && records <= IDLE_RECORDS_MAX;
         let disk_bytes = durable.journal.disk_bytes();
-        // Refresh the reservation: two replicas that publish their sizes concurrently may have left a stale sum.
+        // Tell the journal again how much disk space to leave for the next snapshot. Replicas also do that when their
+        // sizes change, but if two do so concurrently, the older sum may win.
         durable.journal.directory().reserve(live_bytes);
-        // A snapshot that does not fit would only fill the disk, and so stop the journal.
+        // Write a snapshot only if the journal works and the snapshot fits. Otherwise it would fill the disk, and so
+        // stop the journal.
         let is_due = durable.is_open()
             && space.is_none_or(|it| it.free >= live_bytes)
             && (durable.wants_snapshot(disk_bytes, live_bytes, is_idle)
@@ -147,6 +155,7 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
                     .sizes
                     .record_compaction(live_bytes.max(durable.sizes.live()), appended_bytes);
                 log::info!("wrote a snapshot of {bytes} bytes");
+                // If the node has replaced a lost identity but has not saved the new one yet, do that now.
                 durable.unsaved_identity.save();
                 *durable.snapshot_error.lock() = None;
             }
@@ -166,14 +175,17 @@ impl Durable {
         }
     }
 
-    /// Writes a snapshot of all replicas, and returns its size. Returns `None` if the node closes meanwhile. It also
-    /// does so if a replica resyncs, because the data that it has set aside for the resync is only in the journal.
+    /// Writes a snapshot of all replicas, and returns its size.
+    ///
+    /// Returns `None` if the node closes meanwhile, or if a replica is resyncing (`Duty::Export` is then not allowed).
+    /// The data that such a replica has set aside for the resync is only in the journal, so a snapshot would lose it.
     fn write_snapshot(&self) -> Result<Option<u64>, StorageError> {
         if let Some(replica) = live_replicas(&self.replicas)
             .iter()
             .find(|it| !it.lock().shard().state().may(Duty::Export))
         {
-            // A partitioned node warns, because its other shards keep writing meanwhile.
+            // Only a node of a partitioned cluster warns, because its other shards keep adding to the journal
+            // meanwhile.
             if replica.host.layout.is_some() {
                 self.record_snapshot_error(format!(
                     "{} is resyncing, and the journal grows until that ends; if its other replicas are down, \
@@ -184,15 +196,17 @@ impl Durable {
             return Ok(None);
         }
         let mut writer = self.journal.begin_snapshot()?;
-        // List the replicas after the snapshot has begun. One that is created even later is missing from the snapshot,
-        // but all its records are in new segments, which the snapshot does not replace.
+        // List the replicas only after the snapshot has begun, so that the list includes every replica with records in
+        // the old segments. A replica that is created later is missing from the snapshot. That is safe: all its records
+        // are in new segments, which the snapshot does not replace.
         for replica in live_replicas(&self.replicas) {
             if !replica.export(&mut writer)? {
                 return Ok(None);
             }
         }
-        // The cells were copied after the log's state, so they may include the writes of later slots. That is safe,
-        // because those slots are in the journal, and `finish` waits until it is durable.
+        // `export` copies a replica's cells later than its log, so the cells may include writes of slots that the
+        // copied log lacks. That is safe: those slots are in the journal, and `finish` waits until the journal is
+        // durable.
         Ok(Some(writer.finish()?.bytes))
     }
 }
@@ -202,7 +216,8 @@ impl Replica {
     /// released between slices. Returns false if it resyncs meanwhile or the node closes.
     fn export(&self, writer: &mut SnapshotWriter) -> Result<bool, StorageError> {
         let (mut append, mut scratch) = (Append::default(), Vec::new());
-        // A *piece* is a sequence of encoded records that is stored as one frame.
+        // `piece` is a sequence of encoded records, which is stored as one frame. All replicas write to the same file,
+        // so the frames of a data shard (`is_placed`) are tagged with its id.
         let mut write = |piece: &[u8]| {
             if self.is_placed {
                 writer.write(tag::records(self.id, piece, &mut scratch))
@@ -212,8 +227,8 @@ impl Replica {
         };
         let (log, resyncs_before) = {
             let guard = self.lock();
-            // The incarnations (`life`); the counter, vector and horizon (`head`); the hard state and the log
-            // (`strong`).
+            // `export_life` writes the node's incarnations, and `export_head` the Lamport counter, version vector and
+            // horizon. `export_strong` writes the hard state, and returns the log, which is written after the unlock.
             guard.shard().export_life(&mut append);
             guard.shard().export_head(&mut append);
             let log = guard.shard().export_strong(&mut append);

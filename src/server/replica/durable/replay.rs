@@ -15,13 +15,14 @@ use crate::storage::Rejected;
 const BATCH_BYTES: usize = 256 << 10;
 const BATCHES_MAX: usize = 2;
 
-/// The recovery state of each shard in a journal.
+/// The recovery state of each shard in a journal. `home` is the only shard or the control shard, and `others` are the
+/// data shards of a partitioned node.
 pub(super) struct Recoveries {
     pub(super) home: Recovery,
     pub(super) others: BTreeMap<ShardId, Recovery>,
 }
 
-/// What the merging thread does for one frame. `Other` is for a data shard of a partitioned node.
+/// What the merging thread does for one frame.
 enum MergeStep {
     Home(Piece),
     Other(ShardId, Piece),

@@ -1,7 +1,8 @@
 //! Refuses commands that add data while the next snapshot barely fits on the disk, so that deletes keep working.
 //!
-//! With each output, a replica publishes its estimated size in a snapshot. `storage::reserve` compares the sum with the
-//! free space, which `compact` measures.
+//! Only a snapshot frees the journal's disk space, and it needs space of its own first. So before a replica appends
+//! records, it estimates how many bytes it would take in a snapshot, and adds the change to a total for the node
+//! (`publish_size`). `storage::reserve` compares that total with the free space, which `compact` measures.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,17 +16,17 @@ use crate::server::replica::{Guarded, Replica};
 /// The approximate overhead of a cell on disk, beyond its key and value.
 const CELL_BYTES_EXTRA: u64 = 24;
 
-/// A replica publishes its size only when that has changed by this much, so that small writes need not update a shared
-/// counter.
+/// A replica updates the node's total only when its own size has changed by this much, so that small writes need not
+/// touch a counter that all replicas use.
 const PUBLISHED_STEP_BYTES: u64 = 16 << 10;
 
 /// The estimated size of the next snapshot, and of the files that it would replace.
 #[derive(Debug)]
 pub(super) struct Sizes {
-    /// The sum of the replicas' published sizes: the estimated size of the next snapshot.
+    /// The estimated size of the next snapshot: the sum of the sizes that the replicas have published.
     live: AtomicU64,
-    /// The size of the files at the last compaction, minus the journal's count of appended bytes at that time. Adding
-    /// the current count gives the estimated size of the files now.
+    /// The size of the files at the start or the last snapshot, minus the journal's running count of appended bytes at
+    /// that time. Adding the present count gives the estimated size of the files now.
     files_offset: Mutex<i128>,
 }
 
@@ -48,15 +49,18 @@ impl Sizes {
         self.live.load(Relaxed)
     }
 
-    /// Records that the journal up to `appended_bytes` now takes `bytes` on disk.
+    /// Records that the files take `bytes`, not counting what was appended after the journal's count was
+    /// `appended_bytes`.
+    ///
+    /// After a snapshot, the caller passes the estimate `live`, and not the snapshot's real size. Suppose that `live`
+    /// is 80 MB and the snapshot takes 100 MB. With the real size, `garbage` would at once report 20 MB to be freed,
+    /// and one snapshot would follow another for ever.
     pub(super) fn record_compaction(&self, bytes: u64, appended_bytes: u64) {
         *self.files_offset.lock() = i128::from(bytes) - i128::from(appended_bytes);
     }
 
-    /// Estimates the bytes that a snapshot would free.
-    ///
-    /// After a snapshot, the size of the files is taken from the estimate `live`, not from the disk. Otherwise an
-    /// estimate that is too low would show garbage right after each snapshot, and cause an endless series of them.
+    /// Estimates the bytes that a snapshot would free: the size of the present files minus that of the snapshot.
+    /// `appended_bytes` is the journal's present count.
     pub(super) fn garbage(&self, appended_bytes: u64) -> u64 {
         let files = *self.files_offset.lock() + i128::from(appended_bytes);
         u64::try_from(files - i128::from(self.live())).unwrap_or(0)
@@ -70,14 +74,15 @@ impl Durable {
         self.journal.shortfall() > 0
     }
 
-    /// Returns advice on how much space to free to end the refusal. That includes room for data that is only in memory.
+    /// Returns advice on how much space to free to end the refusal. If the journal has stopped accepting records, some
+    /// data may be only in memory, and the advice includes room for that.
     pub(super) fn space_advice(&self) -> String {
         let only_in_memory = if self.is_open() {
             0
         } else {
             self.sizes.live().saturating_sub(self.journal.disk_bytes())
         };
-        // Add 1 MiB for the short segments that come next.
+        // Add 1 MiB, because the journal grows by whole segments. Those are short while the disk is nearly full.
         let mebibytes = (self.journal.shortfall() + only_in_memory).div_ceil(1 << 20) + 1;
         let directory = self.journal.directory().path().display();
         format!("free {mebibytes} MiB on the disk of {directory}")
@@ -100,24 +105,26 @@ impl Replica {
         ))
     }
 
-    /// Returns why clients' writes that add data are refused, if they are: all writes are refused, or disk space is
-    /// short.
+    /// Returns the reason why a write that adds data would be refused now, if it would: all writes are refused, or disk
+    /// space is short.
     pub(crate) fn refuses_growth(&self) -> Option<String> {
         self.refuses_writes().or_else(|| self.shortage())
     }
 
-    /// Returns why this write is refused, if it is.
+    /// Returns the reason why this command, script or transaction is refused, if it is. A shortage of space refuses it
+    /// only if it adds data.
     #[inline]
     pub(crate) fn refuses(&self, write: &Step<'_>) -> Option<String> {
         self.unwritable().or_else(|| self.shortage().filter(|_| write.needs_space()))
     }
 
     /// Updates this replica's part of the next snapshot's estimated size, and the disk space that is reserved for that
-    /// snapshot. Call it before the replica's records are appended. With a stale estimate, the journal could stop and
-    /// wait for a snapshot that no longer fits.
+    /// snapshot. Call it before the replica's records are appended. Otherwise the journal would judge the free space by
+    /// an outdated estimate, and could stop to wait for a snapshot that no longer fits.
     #[inline]
     pub(in crate::server::replica) fn publish_size(&self, data: &Guarded) {
         let Some(durable) = &self.durable else { return };
+        // In a partitioned cluster, a replica that this node has deleted is left out of the snapshot.
         let is_deleted = data.placed.as_ref().is_some_and(|it| it.is_deleted());
         let new = if is_deleted { 0 } else { live_bytes(&data.shard) };
         let old = self.snapshot_bytes.load(Relaxed);

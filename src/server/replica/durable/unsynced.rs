@@ -20,7 +20,7 @@ use crate::server::replica::Replica;
 use crate::storage::Position;
 use crate::task;
 
-/// An output's records above this size are moved into the journal instead of being copied.
+/// If the records of one output exceed this size, their buffer is moved into the journal instead of being copied.
 const LARGE_RECORDS_BYTES: usize = 1 << 20;
 
 /// Called with `true` once the journal is durable up to a position, or with `false` if it has stopped before that.
@@ -73,6 +73,8 @@ impl Replica {
                     task::spawn(async move { replica.on_synced(last) });
                 }
             }
+            // With `Interval`, replies normally do not wait for a sync. They do once the disk has fallen too far
+            // behind.
             let is_lagging = durable.durability == Durability::Interval
                 && append.awaited
                 && appends.lag.must_wait(journal.durable(), last, Instant::now());
@@ -85,8 +87,8 @@ impl Replica {
         wait_for
     }
 
-    /// Appends the records to the journal, tagged if this is a data shard of a partitioned node. `frame` is a buffer
-    /// for tagging. Returns the position of the last frame.
+    /// Appends the records to the journal, and returns the position of the last frame. A data shard of a partitioned
+    /// node (`is_placed`) tags each frame with its shard id, and builds it in the buffer `frame`.
     fn write_frames(
         &self,
         durable: &Durable,
@@ -191,7 +193,7 @@ impl Replica {
             let ready = appends.sync_tokens.partition_point(|(needed, _)| *needed <= position);
             appends.sync_tokens.drain(..ready).next_back()
         };
-        // Only the last token is returned, because it covers all earlier ones.
+        // Return only the last token to the shard, because it implies that all earlier ones are durable too.
         if let Some((_, token)) = last {
             self.handle(Input::Durable(token));
         }
