@@ -1,17 +1,21 @@
-//! Checks two guarantees of strong mode, with a client that sends random requests to random nodes. It takes a lock with
-//! a TTL, reads, and writes *marks*: keys that are written only once, so that the checker can see when a write takes
-//! effect.
+//! Checks two guarantees of strong mode, under the names `past` and `lease`. A simulated client sends random requests
+//! to random nodes. It takes a lock with a TTL, reads, and writes *marks*: keys that are written only once, so that the
+//! checker can see when a write takes effect.
 //!
-//! - `past`: a write whose client got no definite reply must not take effect arbitrarily late. If its mark has not
-//!   appeared when the write is *settled*, it must never appear. Suppose that the client got `UNKNOWN`. Then a later
-//!   successful request at the same node settles the write, unless that node has restarted. If the client got `UNKNOWN`
-//!   or the node has stopped, a successful request elsewhere also settles it, once the others have served without that
-//!   node for [`CUTOFF_TIME`].
-//! - `lease`: a lock lasts its whole TTL from when it was requested, measured in true time even if a node's clock is
-//!   wrong. From wire level 29, that includes locks from a virtual machine whose clocks were stopped by a pause.
+//! `past`: a write whose client got no definite reply must not take effect arbitrarily late. At some point the write is
+//! *settled*, and if its mark has not appeared by then, it must never appear. A write that was sent to node A is
+//! settled in either of two ways:
+//! - A has replied `UNKNOWN`, and a later request at A succeeds, with no restart of A in between.
+//! - A has lost all its links, the other nodes have served without it for `CUTOFF_TIME`, and then a request at one of
+//!   them succeeds. This counts only if no client waits for the write any more, because A has replied `UNKNOWN` or has
+//!   stopped.
 //!
-//! Both hold within one strong epoch. They need wire level 28, which adds terms, cutoffs and readings of other voters'
-//! clocks.
+//! `lease`: a lock lasts its whole TTL from when it was requested, measured in true time even if a node's clock is
+//! wrong. From wire level 29, that also holds for a lock from the *virtual machine*: a simulated node whose clocks
+//! stand still while it is paused.
+//!
+//! Both guarantees apply within one strong epoch. They need wire level 28, which adds terms and cutoffs, and lets
+//! voters read each other's clocks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,8 +60,8 @@ pub(super) struct GuaranteeChecker {
     isolated_nodes: BTreeMap<usize, Isolation>,
     /// The locks that were granted.
     grants: Vec<Grant>,
-    /// Whether the node with the wrong clock, or the virtual machine, has ever been one of fewer than three voters. The
-    /// others cannot outvote its clock then, so `lease` is no longer checked.
+    /// Whether the node with the wrong clock, or the virtual machine, has ever been a voter while there were fewer than
+    /// three. The correct clocks are no majority then, so `lease` is no longer checked.
     lacks_clock_majority: bool,
     /// When the virtual machine resumes from a pause that this client has scheduled. The client then requests the lock
     /// there.
@@ -125,6 +129,8 @@ impl GuaranteeChecker {
         let Some(epoch) = newest_epoch(world).filter(|_| lock_replicas(world).all(is_ready)) else {
             return;
         };
+        // If the virtual machine has just resumed from this client's pause, request the lock there, while it still
+        // relies on clock readings from before the pause.
         let resumed_machine =
             self.resumes_at.take_if(|at| *at < now).and(world.setup.virtual_machine);
         let Some(node) = resumed_machine.or_else(|| world.any_node(None)) else { return };
@@ -199,8 +205,9 @@ impl GuaranteeChecker {
         Ok(())
     }
 
-    /// Schedules a pause of a virtual machine just after a lock request has made it read the other voters' clocks. The
-    /// pause is short, because a longer one would close its links, which discards those readings.
+    /// Schedules a pause of the virtual machine, just after a lock request has made it read the other voters' clocks.
+    /// It then resumes with readings that are out of date. The pause is short, because a longer one would close the
+    /// node's links, and the node would discard those readings.
     fn schedule_brief_pause(&mut self, world: &mut World, node: usize) {
         let begin = world.now() + CLOCK_STOP_MIN / 2;
         let end = begin + CLOCK_STOP_MIN + world.random_delay(CLOCK_STOP_MIN);
@@ -248,7 +255,7 @@ impl GuaranteeChecker {
         Ok(())
     }
 
-    /// Records which pending marks the successful request `served` settles.
+    /// Records which pending marks are settled now that the request `served` has succeeded.
     fn settle_marks(&mut self, world: &World, served: Request) {
         self.isolated_nodes.remove(&served.node);
         for isolation in self.isolated_nodes.values_mut() {
@@ -266,8 +273,8 @@ impl GuaranteeChecker {
                 .get(&node)
                 .and_then(|isolation| isolation.others_served_at)
                 .is_some_and(|at| at + CUTOFF_TIME <= served.sent_at);
-            // If the client still waits, its node may send the write again under a new term after it returns. So a
-            // cutoff settles only a write that no client waits for.
+            // If the client still waits, its node may reconnect and send the write again under a new term. So cutting a
+            // node off settles only the writes that no client waits for.
             let is_abandoned = is_given_up || !world.still_runs(node, incarnation);
             if is_settled_by_own_node || is_cut_off && is_abandoned {
                 mark.settled_at.get_or_insert(world.now());

@@ -78,7 +78,8 @@ pub(super) enum SimEvent {
     Timer(Timer),
 }
 
-/// A timer of a simulated client or operator. When it fires, its owner takes its next action.
+/// A timer of a simulated client or operator. When it fires, its owner takes its next action. The comments below name
+/// the modules of `sim` that own the timers.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Timer {
     /// The client of `streams`, which appends to a Redis stream.

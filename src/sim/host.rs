@@ -1,13 +1,15 @@
 //! A *host*: one running simulated node. It stands in for the server: it passes inputs to its replicas, and makes
 //! replies and messages wait for a sync of the journal where the server would.
 //!
-//! Without a shard layout (`--shards`) the node has only its *home* replica, which takes all requests. With a layout
-//! the home replica is the control shard, and `partition` adds the data replicas and the routes. A simulation with a
-//! fixed placement table has no control shard. Every output is processed in the server's order: append, send, emit
-//! events, reply, set the timer.
+//! Without a shard layout (`--shards`) the node has one replica, its *home* replica, which takes all requests. With a
+//! layout the home replica is the control shard, and the module `partition` adds the data replicas and the routes to
+//! all shards. Some simulations have a fixed placement table, and no control shard.
 //!
-//! A journal *position* is a number of frames on the node's `Disk`. An action that waits for position 0 runs at the end
-//! of the current step.
+//! Every output is processed in the server's order: append, send, emit events, reply, set the timer.
+//!
+//! A journal *position* is a number of frames on the node's `Disk`. A reply or message that needs a sync is *deferred*
+//! until the disk is durable up to its position. One that needs no sync is deferred too, with position 0, and goes out
+//! at the end of the current *step*, in which the simulator passes one input to this node.
 
 mod connection;
 mod partition;
@@ -59,7 +61,7 @@ pub(super) struct Host {
     partition: Option<Box<Partition>>,
     /// How to decode the reply to each pending command, by the token that pairs the command with its reply.
     pending_commands: BTreeMap<Token, ReplyFormat>,
-    /// The connections whose next command waits for earlier ones.
+    /// The client connections whose next command must wait for the replies to earlier ones.
     connections: Vec<Connection>,
     /// Actions that wait until the journal is durable up to a position, as (position, shard, action).
     deferred: Vec<(usize, ShardId, Deferred)>,
@@ -67,7 +69,7 @@ pub(super) struct Host {
     pub(super) is_leaving: bool,
     /// Sends and receives large values.
     pub(super) transfers: Transfers,
-    /// Changed round-trip times, which the replicas receive at the next wake-up.
+    /// The round-trip times that have changed since a replica last heard of them. `HostContext::wake` passes them on.
     changed_round_trips: Vec<(ShardId, NodeId, Duration)>,
 }
 
@@ -81,7 +83,8 @@ pub(super) struct HostContext<'a> {
     pub(super) effects: &'a mut Effects,
 }
 
-/// What the hosts did in one step. The world carries out the messages and syncs; checkers read the rest.
+/// What the hosts did in one step. The `World` delivers the messages and completes the syncs, and the checkers read the
+/// rest.
 #[derive(Default)]
 pub(super) struct Effects {
     /// The messages, replies and events of all replicas. A reply is listed here at once, even if it must wait for a
@@ -89,7 +92,7 @@ pub(super) struct Effects {
     pub(super) output: Output,
     /// The node and shard of each event in `output.events`, in the same order.
     pub(super) sources: Vec<(usize, ShardId)>,
-    /// The messages of a partitioned cluster's routing layer.
+    /// The messages between a partitioned cluster's routes and replica agents.
     pub(super) routed: Vec<(ShardId, Outgoing)>,
     /// The frames of large-value transfers.
     pub(super) packets: Vec<Packet>,
@@ -108,7 +111,7 @@ pub(super) struct Effects {
 struct Replica {
     shard: Shard,
     output: Output,
-    /// Present in a data shard of a partitioned cluster.
+    /// The agent that serves routed requests and carries out moves. Only a data shard of a partitioned cluster has one.
     agent: Option<ReplicaAgent>,
     wake_at: Option<Time>,
     /// The journal position after this replica's last record.
@@ -119,7 +122,7 @@ struct Replica {
 enum Deferred {
     /// Tells the shard that the records with this sync token are durable.
     Durable(u64),
-    /// Sends a message of the routing layer.
+    /// Sends a message from a replica's agent.
     Send(Outgoing),
     /// Releases a reply to its client. The decoded form is present if the request was a Redis command.
     Reply(Token, Option<ClientReply>),
@@ -215,7 +218,8 @@ impl Replica {
         self.shard.config().shard
     }
 
-    /// Runs `run` on the agent, if there is one.
+    /// Calls `run` with the agent, if there is one. Its `Step` argument lends the agent the shard, the output and the
+    /// time.
     fn with_agent<T>(
         &mut self,
         now: Time,
@@ -231,12 +235,13 @@ impl Replica {
 }
 
 impl HostContext<'_> {
-    /// Starts the replicas that the journal has. Then creates any missing ones that the node must have: those of a
-    /// fixed placement table, or else the home replica.
+    /// Starts the replicas whose records are in the journal. Then creates, empty, those that the node must have and
+    /// still lacks: the ones that a fixed placement table assigns to it, or without such a table the home replica.
     pub(super) fn start(&mut self) {
         let (setup, id) = (self.setup, id_of(self.host.node_index));
         self.host.partition = setup.layout.map(|layout| Box::new(self.new_partition(layout)));
         let end = self.disk.end();
+        // `disks_lie` is an injected bug, to test the checkers: the disk has lost half of its durable frames.
         #[cfg(test)]
         let end = if setup.disks_lie { end / 2 } else { end };
         for (shard, recovery) in self.disk.recover(end, self.host.seed, |_| true) {
@@ -250,7 +255,7 @@ impl HostContext<'_> {
                 self.start_replica(shard, None);
             }
         }
-        // The server syncs the new incarnations before it opens its links.
+        // Each replica has journaled its new incarnation. The server syncs those records before it connects to peers.
         self.disk.complete_sync(self.disk.end());
     }
 
@@ -278,7 +283,8 @@ impl HostContext<'_> {
         let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         for index in 0..self.host.replicas.len() {
             let replica = &self.host.replicas[index];
-            // `speaks_at` is when batched pushes are due. Processing the output sends them.
+            // `speaks_at` is when the replica's delayed pushes are due. Processing the output sends them. Otherwise the
+            // replica gets a `Wake` if its timer is due, and on an unpartitioned node in any case.
             if is_due(replica.shard.speaks_at()) {
                 self.process_output(replica.id());
             } else if is_due(replica.wake_at) || self.host.partition.is_none() {
@@ -306,11 +312,11 @@ impl HostContext<'_> {
         }
     }
 
-    /// Starts with open links to all of `ids`, without handshakes. This keeps the start of a large cluster cheap.
+    /// Treats the links to all of `ids` as up and past their handshakes. This keeps the start of a large cluster cheap.
     pub(super) fn assume_links(&mut self, ids: Arc<Vec<NodeId>>, round_trip: Duration) {
-        // `World::offer` registers a link when the node first offers a message on it. Only receivers that exchange the
-        // stripes of a large value need their links earlier. A value for more than `STRIPES_MAX` receivers is not
-        // striped, so a larger cluster skips this.
+        // `transfers` normally learns of a link only when this node first sends a large value over it (`World::offer`).
+        // But the receivers of a striped value also forward its stripes to each other, and must know their links before
+        // that. A value for more than `STRIPES_MAX` receivers is never striped, so a larger cluster can skip this.
         if ids.len() <= STRIPES_MAX + 1 {
             for peer in ids.iter().filter(|it| **it != id_of(self.host.node_index)) {
                 self.host
@@ -343,8 +349,8 @@ impl HostContext<'_> {
         self.input(self.home_shard(), Input::Request(Token(u64::MAX), request));
     }
 
-    /// Submits a plan's requests to an unpartitioned node. Unlike in `submit`, no request waits for the reply to an
-    /// earlier one, so they may execute out of order.
+    /// Submits a plan's requests to an unpartitioned node, all at once. They may execute out of order.
+    /// `HostContext::submit`, in contrast, keeps a connection's order by making commands wait for earlier replies.
     pub(super) fn request(&mut self, pipeline: &[(Token, ClientRequest)]) {
         for (token, request) in pipeline {
             let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else { return };
@@ -415,10 +421,11 @@ impl HostContext<'_> {
             starts_strong: settings.strong.is_some_and(|strong| strong.starts)
                 || self.home_consistency_flag() == Some(Mode::Strong),
             voters: settings.strong.map_or(VOTERS_DEFAULT, |strong| strong.voters),
-            // If the cluster may be in strong mode, a node with peers holds requests for a while after its start, to
-            // learn the mode.
+            // `hesitates` is the start-up wait. If the cluster may be in strong mode, a node with peers delays requests
+            // after its start, for at most this long, to learn the mode.
             hesitates: settings.strong.filter(|_| self.plan.nodes > 1).map(|_| HESITATION),
-            // Emits an event for each write that becomes visible. With a layout, only `compare` needs those.
+            // `trace` emits an event for each write that becomes visible. With a layout only `compare` needs those
+            // events, and only `compare` sets an overlay.
             trace: self.setup.layout.is_none() || self.setup.overlay.is_some(),
             hash_seed: *seed,
             ..Config::new(id, Origin::of(id, *incarnation), *seed)
@@ -429,6 +436,7 @@ impl HostContext<'_> {
         }
         if let Some(layout) = self.setup.layout {
             let has_peers = self.setup.initial_members > 1 || *node_index > 0;
+            // A node without peers begins strong mode alone, at once. Any other node never does.
             config.alone_after = (!has_peers).then_some(Duration::ZERO);
             config.hesitates = has_peers.then_some(HESITATION);
             configure(&mut config, layout, shard);
@@ -450,6 +458,7 @@ impl HostContext<'_> {
         Launch {
             site: Site { address, directory: self.plan.has_disks().then_some(node_index as u64) },
             started: None,
+            // `flag` is `--consistency`, and `folds` is how often the node checks for origins to fold.
             flag: self.home_consistency_flag(),
             initial_voters: self.setup.layout.map(|layout| layout.replicas()),
             is_placed: false,
@@ -476,7 +485,7 @@ impl HostContext<'_> {
             }
         };
         shard.use_transfers(&self.host.transfers);
-        // Enables the records of conflicts.
+        // Makes the shard keep a record of each write that loses a conflict.
         shard.record_losses();
         let mut agent = None;
         if let Some(partition) = self.host.partition.as_ref().filter(|_| id != CONTROL) {
@@ -500,8 +509,8 @@ impl HostContext<'_> {
             self.disk.append(id, &output.append);
         }
         output.clear();
-        // A replica without start-up steps or strong mode has nothing to do before its first link, so it needs no
-        // timer.
+        // A replica needs a timer from the beginning only if it goes through start-up or may use strong mode. Otherwise
+        // it has nothing to do before its first link.
         let needs_timer = self.setup.has_startup || self.plan.settings.strong.is_some();
         let (wake_at, position) = (needs_timer.then_some(self.now), self.disk.end());
         let index = self.host.replica_index(id).unwrap_or_else(|index| index);
@@ -518,8 +527,8 @@ impl HostContext<'_> {
         self.host.deferred.push((position, shard, Deferred::Reply(token, client_reply)));
     }
 
-    /// Carries out a replica's output: appends its records, starts a sync if something needs one, moves its messages
-    /// and events to `effects`, and defers its replies and routed messages.
+    /// Carries out a replica's output. Appends its records, starts a sync if something needs one, and moves its
+    /// messages and events to `effects`. Its replies and its agent's messages are deferred.
     fn process_output(&mut self, shard: ShardId) {
         let (now, setup) = (self.now, self.setup);
         let Ok(index) = self.host.replica_index(shard) else { return };
@@ -538,6 +547,7 @@ impl HostContext<'_> {
             self.disk.append(shard, append);
             replica.position = self.disk.end();
         }
+        // `append.awaited` means that the records include a write of this node. A `Defect` is an injected bug.
         let replies_await_sync = append.awaited
             && self.plan.settings.durability == Durability::Always
             && !setup.has(Defect::AcknowledgesUnsynced);
@@ -569,10 +579,11 @@ impl HostContext<'_> {
     }
 
     /// Passes on a replica's `outcomes`, which answer tasks, once the journal is durable up to `wait_position`. The
-    /// control shard's outcomes answer proposals of a placement table, and the others go to clients.
+    /// control shard's tasks are this node's proposals of a new placement table. All other outcomes go to clients.
     ///
-    /// `replies` answer all other requests. Without a layout they wait like the outcomes. With a layout, those of a
-    /// data replica are passed on at once, and those of the control shard are dropped.
+    /// `replies` answer the requests that are not tasks, such as a mode switch. Without a layout they wait like the
+    /// outcomes. With a layout, a data replica's replies go into `effects` at once, and the control shard's are
+    /// dropped.
     fn dispatch_replies(
         &mut self,
         wait_position: usize,

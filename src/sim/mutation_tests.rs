@@ -186,7 +186,7 @@ fn merge_early() -> Tamper {
         if let Message::Delta { chunk, .. } = &mut envelope.message
             && chunk.number == 0
         {
-            // A chunk is the last one if it has `captured`.
+            // `captured` is the sender's state, which only the last chunk carries.
             chunk.captured.get_or_insert_with(|| Captured {
                 vector: shard.vector().clone(),
                 lamport: shard.lamport(),
@@ -197,7 +197,8 @@ fn merge_early() -> Tamper {
     })
 }
 
-/// Removes from a delta the writes that superseded its cells while it was being sent.
+/// If a cell is overwritten while a delta is being sent, the delta carries the newer write instead. This removes such
+/// writes.
 fn skip_superseding() -> Tamper {
     let mut vectors_at_start = BTreeMap::new();
     Box::new(move |shard: &Shard, to, envelope| {
@@ -276,7 +277,8 @@ fn a_forged_value_in_a_message_is_noticed() {
     MutationTest::new("calm", forge).assert_detected("invented", "forged");
 }
 
-/// With the check of messages muted, the forged value is detected when a node serves it.
+/// With the check of messages muted (it has a name of its own for that), the forged value is detected when a node
+/// serves it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forged_value_in_a_store_is_noticed() {
@@ -569,9 +571,9 @@ fn relaying_a_superseded_write_is_noticed() {
     mutation.assert_detected("order", "has come back after its deletion");
 }
 
-/// A member reports that it holds a delete, and then loses the delete in a crash. If the others still count that
-/// report, they collect the tombstone. The member's vector then comes to contain the delete, although no peer can send
-/// it the tombstone.
+/// A member reports that it has a delete, then crashes and loses the delete. If the others still trust that report,
+/// they collect the tombstone. The member later merges their vectors, and so claims a delete that no peer can send it
+/// any more.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn trusting_an_earlier_incarnations_report_is_noticed() {
@@ -597,8 +599,8 @@ fn an_unpurged_expired_key_is_noticed() {
     mutation.assert_detected("expired", "keys with deadlines that have passed are left");
 }
 
-/// An expired key is purged before the other nodes have reported their expiry watermarks. A node that still has the key
-/// reports corruption.
+/// A node purges an expired key without waiting for the other nodes' reports on how far their expiry has advanced. A
+/// node that still has the key then reports corruption.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_key_purged_too_early_is_noticed() {

@@ -24,8 +24,8 @@ use crate::protocol::time::Time;
 /// The message bytes that fit into one packet: the payload of QUIC's smallest datagram.
 const PACKET_BYTES: usize = 1_200;
 
-/// The cap on the retransmission backoff, unless the link's first timeout is longer. Real nodes probe a silent link
-/// this often, and retransmit when a probe is answered.
+/// The longest time between two retransmissions, unless the link's first timeout is longer. Real nodes ping a silent
+/// link this often, and retransmit when a ping is answered.
 const RESEND_MAX: Duration = Duration::from_millis(100);
 
 /// The minimum that QUIC adds to a probe timeout for round-trip variance.
@@ -35,7 +35,7 @@ const VARIANCE_MIN: Duration = Duration::from_millis(1);
 /// earlier.
 const BACKOFF_DOUBLINGS_MAX: u32 = 10;
 
-/// The number of streams below which idle ones are not removed.
+/// Idle streams are removed only once there are at least this many streams.
 const SWEEP_THRESHOLD_MIN: usize = 64;
 
 /// The result of sending a message.
@@ -57,7 +57,7 @@ struct Pair {
     /// The number of their current or last connection.
     connection: u32,
     connected: bool,
-    /// Since when the link has been cut or one end paused, if that is so now.
+    /// If the link is cut or one of the nodes is paused, since when.
     stuck_since: Option<Time>,
 }
 
@@ -79,9 +79,10 @@ pub(super) struct Network {
     /// The links' latency, loss and other properties.
     wires: Wires,
     delivery: Delivery,
-    /// The instant from which the link profile's times count.
+    /// The end of the warm-up. The times of the profile's scheduled cuts count from here.
     timeline_start: Time,
-    /// The node that plays node 0 of the link profile. Node 0 takes this node's number there.
+    /// The node that gets the links of the profile's node 0, which lets a profile single out the primary. The two swap
+    /// numbers: if this is 2, node 2 is the profile's node 0, and node 0 is its node 2.
     profile_node_zero: usize,
     /// The rate limits that several links share: the wireless medium and each node's downlink.
     bottlenecks: SharedBottlenecks,
@@ -158,8 +159,8 @@ impl Network {
         self.readings.get_mut(node).map(std::mem::take).unwrap_or_default()
     }
 
-    /// Connects all pairs, with connection number 1. This is used only if all links have the same latency, and it also
-    /// turns off their transport statistics (`readings`).
+    /// Connects all pairs, with connection number 1, and turns off their transport statistics (`readings`). It is used
+    /// only if all links have the same latency.
     pub(super) fn connect_all(&mut self) {
         self.readings.clear();
         self.pairs.fill(Pair { connection: 1, connected: true, stuck_since: None });
@@ -211,7 +212,7 @@ impl Network {
         self.links.fill(None);
     }
 
-    /// Starts the profile's timeline, including its cuts. Node `profile_node_zero` plays the profile's node 0.
+    /// Starts the profile's timeline, on which its cuts are scheduled, and sets `profile_node_zero`.
     pub(super) fn begin_profile(&mut self, now: Time, profile_node_zero: usize) {
         (self.timeline_start, self.profile_node_zero) = (now, profile_node_zero);
         self.links.fill(None);
@@ -231,7 +232,7 @@ impl Network {
         }
     }
 
-    /// Converts `now` to the profile's timeline.
+    /// Returns the time since the profile's timeline started or, during the warm-up, since the run started.
     pub(super) fn profile_time(&self, now: Time) -> Duration {
         now.since(if now < self.timeline_start { Time::START } else { self.timeline_start })
     }
@@ -327,7 +328,8 @@ impl Network {
         let (profile_time, index) = (self.profile_time(now), self.link_index(from, to));
         let (sender, receiver) = (self.profile_number(from), self.profile_number(to));
         let elapsed = now.since(Time::START);
-        // The packet queues at three bottlenecks. Each is given with its clock, and how often the packet crosses it.
+        // The packet queues at three bottlenecks: the sender's uplink, the wireless medium and the receiver's downlink.
+        // Each is a tuple of its state, the current time, and how often the packet crosses it.
         let [medium, downlink] = self.bottlenecks.hops(sender, Some(receiver), elapsed);
         let hops = [(self.uplinks[sender].as_mut(), elapsed, 1), medium, downlink];
         let link = self.links[index].as_mut().expect("the link's state was just created");
@@ -339,8 +341,8 @@ impl Network {
         fate
     }
 
-    /// Adds a packet to both ends' transport statistics, as QUIC would on a quiet link, where every acknowledgement is
-    /// delayed. The round-trip sample is the shortest one since the statistics were taken.
+    /// Adds a packet to both ends' transport statistics. Its round trip includes the full acknowledgement delay, as
+    /// QUIC measures it on a quiet link. Only the shortest round trip since the last `take_readings` is kept.
     fn update_readings(&mut self, from: usize, to: usize, bytes: u64, fate: Fate) {
         let ack_time = ACK_DELAY_MAX + self.latency(to, from);
         let reading = self.readings[from].entry(to).or_default();
@@ -394,9 +396,10 @@ impl Network {
             schedule.push(arrival, Scheduled::Deliver(message));
             return Sending::Arrives(arrival, None);
         }
+        // Choose the stream: one for all pushes, one for votes, and one for each gossip round.
         let round = match lane {
             Lane::Push => None,
-            // Votes get a stream of their own. A gossip round has this id only with a chance of one in 2⁶⁴.
+            // The votes' stream is keyed by a made-up round id, which a real round has only by a chance of one in 2⁶⁴.
             Lane::Vote => Some(RoundId(u64::MAX)),
             Lane::Exchange { round, .. } => Some(round),
         };
@@ -445,8 +448,8 @@ impl Network {
         (arrival, lost)
     }
 
-    /// Sends a message's lost packets again. If some are lost again, backs off; otherwise releases the message to its
-    /// stream.
+    /// Sends a message's lost packets again. If some are lost again, schedules another attempt after a longer timeout.
+    /// Otherwise the message is complete, and is delivered once the earlier ones on its stream are.
     pub(super) fn resend(&mut self, now: Time, mut retry: Box<Resend>, schedule: &mut Schedule) {
         let (from, to) = (retry.stream.from as usize, retry.stream.to as usize);
         let is_connection_alive =

@@ -1,11 +1,13 @@
 //! Checks linearizability within each period of strong mode, in a run that switches modes.
 //!
-//! Eventual mode is not linearizable, so the history of such a run cannot be checked as a whole. A *period* is the time
-//! between two eventual epochs of a shard. It is identified by the eventual epoch before it.
+//! Eventual mode is not linearizable, so the history of such a run cannot be checked as a whole. Instead each *period*,
+//! a stretch of strong mode in one shard, is checked by itself. A period is identified by the eventual epoch before it:
+//! the one in epoch 3 is period 2.
 //!
-//! A request belongs to a period if only the log could have served it, from when it was sent until its reply. In that
-//! period's history, any other write is treated as having an unknown outcome: it takes effect at most once, at any
-//! later time. That covers the data from before the period, and late writes.
+//! A request belongs to a period if only the log could have served it, from when it was sent until its reply. A
+//! period's reads may also see writes that do not belong to it, such as the data from before the switch, or late
+//! writes. So the period's history includes every other write with an unknown outcome: it may take effect at most once,
+//! at any time after it was sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +34,7 @@ pub(super) struct Periods {
 }
 
 impl Periods {
-    /// Assigns periods after a step, once its requests and replies have been recorded.
+    /// Assigns periods after a step of the simulation, once that step's requests and replies have been recorded.
     pub(super) fn observe(&mut self, world: &World, records: &mut [Record]) {
         for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.sources) {
             if let Event::Strong(event) = event
@@ -57,7 +59,8 @@ impl Periods {
         }
     }
 
-    /// Returns the present period of the record's shard, if every replica that could take the request is in it.
+    /// Returns the present period of the record's shard. Returns `None` unless every replica that could take the
+    /// request is in strong mode, and no replica has moved on to a later eventual epoch.
     fn current_period(&self, world: &World, record: &Record) -> Option<Epoch> {
         let layout = world.setup.layout;
         let shard = layout.map_or(ShardId(0), |it| it.shard_of(record.key().as_bytes()));

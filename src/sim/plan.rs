@@ -272,7 +272,7 @@ impl Plan {
 }
 
 /// The prefix of keys that may have a TTL. Their values depend on clocks, so the checkers' reference model leaves them
-/// out. The checkers only require that the nodes agree on these keys, and purge them in the end.
+/// out. The checkers only require that the nodes agree on these keys, and that the nodes purge them after they expire.
 const EXPIRING_PREFIX: &[u8] = b"ending";
 
 /// Whether a key of this name may have a TTL.
@@ -359,8 +359,8 @@ pub struct Turn {
     pub step: Step,
     /// Which message of that step triggers it: 1 for the first, 2 for the second, and so on.
     pub count: usize,
-    /// The participant of the switch that node 0 in `acts` stands for. Node 1 is the node with the next index, and so
-    /// on.
+    /// Whom the `acts` affect. Their node indexes are relative: 0 is this participant of the switch, 1 is the node with
+    /// the next index, and so on.
     pub whom: Whom,
     /// The acts, with their delays after that message. None of them runs unless all fit before the faults end.
     pub acts: Vec<(Duration, Act)>,
@@ -422,7 +422,7 @@ pub enum Step {
     Drained,
 }
 
-/// Selects the participant of a switch that node 0 in a trigger's acts stands for.
+/// The participant of a switch that a trigger's acts call node 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Whom {
     /// The voter that drives the switch.

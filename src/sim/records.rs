@@ -25,7 +25,7 @@ use crate::protocol::wire::outcome::Token;
 /// One request on one key, with its outcome.
 #[derive(Debug)]
 pub(super) struct Record {
-    /// The index of the first record of its pipeline.
+    /// The index in `Records::all` of the first record of the pipeline in which the client sent this request.
     pub(super) pipeline: usize,
     /// The request, its times and its outcome, in the form that the linearizability checker takes.
     pub(super) operation: Operation,
@@ -33,10 +33,11 @@ pub(super) struct Record {
     pub(super) written: Option<(Stamp, Dot)>,
     /// The error that the client got.
     pub(super) error: Option<String>,
-    /// Whether the write was lost in a way that its durability allows.
+    /// Whether the write's last copy was lost in a crash or with a disk, in a way that the durability setting allows.
     pub(super) is_lost_in_crash: bool,
-    /// The period of strong mode that served the request, identified by the eventual epoch before it. It is `None` if
-    /// eventual mode may have served it, and in a cluster that never switches.
+    /// The period of strong mode that served the request, in a cluster that switches modes. A period lasts from one
+    /// eventual epoch to the next, and is identified by the first of the two (see `periods`). It is `None` if eventual
+    /// mode may have served the request, and in a cluster that never switches.
     pub(super) period: Option<Epoch>,
 }
 
@@ -50,33 +51,37 @@ pub(super) struct Records {
     periods: Periods,
 }
 
-/// The writes whose absence is explained by an orphan, as the highest sequence number for each key and origin. That
-/// number also covers the origin's earlier writes to the key. Besides the orphans themselves, this includes the writes
-/// that an orphan overwrote before they had reached another node.
+/// The acknowledged writes that may be missing from the data because of an orphan. These are the orphans themselves,
+/// and the writes that an orphan had overwritten before they reached another node.
+///
+/// For each key and origin, it stores the highest sequence number of such a write. That excuses the origin's earlier
+/// writes to the key as well.
 #[derive(Debug, Default)]
 pub(super) struct Orphans(BTreeMap<(Key, Origin), u64>);
 
 impl Orphans {
-    /// Collects the orphans that legitimately explain a missing write. Any other orphan should have been merged, so it
-    /// is no excuse.
+    /// Collects the orphans of `shards` that excuse a missing write. A write may become an orphan in only three cases.
+    /// Any other orphan should have been merged, so the checkers still report its write as missing.
     pub(super) fn of<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
         let mut orphans = Self::default();
         let all = shards.flat_map(|shard| shard.orphans().map(move |orphan| (shard, orphan)));
         for (shard, orphan) in all {
-            // Before wire level 24, which merges late writes through the log, any late write may become an orphan.
+            // 1. The cluster is below wire level 24. Only from that level on are late writes merged through the log, so
+            //    any late write may become an orphan.
             let is_old_level = shard.state().level().get() <= LEVEL_23;
-            // A strong write becomes an orphan only if its log was lost.
+            // 2. The write was made in strong mode. It then becomes an orphan only if its log was lost.
             let is_from_lost_log = orphan.stamp.epoch.is_strong();
-            // A returning member's increments cannot be merged if its backlog was dropped for its size.
+            // 3. The write is an increment, and the run limits the backlog's size. If the peers have dropped a member's
+            //    backlog, they cannot merge its increments when it returns.
             let is_count_without_backlog =
                 setup.backlog_size.is_some() && role::is_count(&orphan.cell);
             let is_justified = is_old_level || is_from_lost_log || is_count_without_backlog;
             if !is_justified {
                 continue;
             }
-            // `seen` lists the versions that the orphan overwrote. If this replica has never merged one of them, that
-            // version is lost with the orphan. The vector has no entry for an origin that a fold has dropped, so also
-            // ask the fold.
+            // `seen` lists the writes that the orphan overwrote. If this replica has never merged one of them, that
+            // write is lost with the orphan. A merged write is normally in the version vector. But a fold removes
+            // finished origins from the vector, and `fold_holds` answers for those.
             let is_lost =
                 |dot: &Dot| !shard.vector().contains(*dot) && !shard.state().fold_holds(*dot);
             for dot in orphan.cell.seen.iter().filter(is_lost).chain([orphan.dot]) {
@@ -134,7 +139,8 @@ impl Records {
         Ok(Some(records.start))
     }
 
-    /// Assigns records to periods of strong mode, in a cluster that switches. Must be called after each step.
+    /// Assigns records to periods of strong mode, in a cluster that switches. Must be called after each step of the
+    /// simulation.
     pub(super) fn assign_periods(&mut self, world: &World) {
         if !world.setup.is_always_strong {
             self.periods.observe(world, &mut self.all);

@@ -44,9 +44,10 @@ pub(crate) struct RigOptions {
     pub(crate) initial_members: usize,
     /// Whether nodes will be started later, which needs disks and a roster.
     pub(crate) restarts: bool,
-    /// `--conditional-writes local`.
+    /// Whether eventual mode evaluates conditional writes on local data, as with `--conditional-writes local`.
     pub(crate) decides_locally: bool,
-    /// See `Setup::orders_some_reads`.
+    /// Whether some reads are sent as if they followed the client's own writes, so that strong mode puts them into the
+    /// log. See `Setup::orders_some_reads`.
     pub(crate) orders_some_reads: bool,
 }
 
@@ -56,7 +57,7 @@ pub(crate) enum RigOutput<'a> {
     Event(usize, &'a Event),
     /// The reply to a command: its answer, and the stamp and last dot of what it wrote. `None` if the command failed.
     Reply(Token, Option<(Answer, Option<(Stamp, Dot)>)>),
-    /// A peer says whether it holds a write.
+    /// A peer's answer to a query of `Rig::request_copies`: whether it has a write.
     Answer(Token, &'a Reply),
 }
 
@@ -81,10 +82,11 @@ impl Rig {
         } = options;
         let mut plan = experiment.plan();
         let warm_up = std::mem::replace(&mut plan.warm_up, NEVER);
-        // In a partitioned cluster strong mode is requested by `--consistency`, not by the replicas' settings.
+        // In a partitioned cluster the nodes request strong mode with `--consistency`, so move that setting from the
+        // replicas to the flag.
         let consistency_flag =
             layout.and_then(|_| plan.settings.strong.take()).map(|_| Mode::Strong);
-        // These nodes start as servers do, with a roster and a journal.
+        // Whether the nodes go through start-up as servers do, for which they need a roster and a journal.
         let has_startup = layout.is_some() || restarts;
         if has_startup {
             (plan.settings.roster, plan.settings.durability) = (true, Durability::Interval);
@@ -145,8 +147,8 @@ impl Rig {
         self.world.tally().kinds().chain([("route", self.world.routed)])
     }
 
-    /// Starts the link profile's timeline, from which its partitions count. `profile_node_zero` swaps places with node
-    /// 0 in the profile.
+    /// Starts the link profile's timeline: the times of its network partitions count from now. The node
+    /// `profile_node_zero` plays the profile's node 0, and node 0 takes its number in exchange.
     pub(crate) fn begin(&mut self, profile_node_zero: usize) {
         self.world.begin_profile(profile_node_zero);
     }
@@ -179,7 +181,7 @@ impl Rig {
         Some(task.read_store(store, Moment { wall, dice: 0 }).answer)
     }
 
-    /// Makes a replica ask its peers whether they hold the writes that `copies` waits for, if such queries are due.
+    /// Makes a replica ask its peers whether they have the writes that `copies` waits for, if such queries are due.
     pub(crate) fn request_copies(&mut self, node: usize, shard: ShardId, copies: &mut Copies) {
         self.world.with_host(node, |host| host.request_copies(shard, copies));
     }

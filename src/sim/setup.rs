@@ -29,16 +29,16 @@ const PREVIOUS_LEVEL_EVERY: u64 = 4;
 /// The previous release's wire level, at which a cluster runs while it is upgraded to this build.
 pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_28;
 
-/// One trial in this many has the default backlog size. The others have a size of 0, so that retired members must
-/// resync.
+/// One trial in this many has the default backlog size. The others have a size of 0, so that a retired member must
+/// resync when it returns.
 const BACKLOG_EVERY: u64 = 3;
 
 /// The largest error of a wrong clock. It is well within the 60 s that strong mode tolerates before keys can expire
 /// early.
 const CLOCK_ERROR_MILLISECONDS_MAX: i64 = 20_000;
 
-/// Once a virtual machine's clocks lag by this much, pauses no longer stop them, so that their error also stays within
-/// 60 s.
+/// Pauses stop a virtual machine's clocks (see `Setup::virtual_machine`) only until the clocks lag by this much. That
+/// keeps their error within the same 60 s.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
@@ -66,9 +66,9 @@ pub(super) struct Setup {
     pub(super) backlog_size: Option<usize>,
     /// `--conditional-writes local`.
     pub(super) decides_locally: bool,
-    /// Whether some reads are sent as if they followed writes of the same client, which sends them through the log in
-    /// strong mode. This affects reads whose token is a multiple of 4, if they are submitted on their own to an
-    /// unpartitioned node.
+    /// Whether some reads are marked as following an unanswered write of the same client. In strong mode such a read
+    /// goes through the log, so this exercises that path. It affects the reads whose token is a multiple of 4, if they
+    /// are submitted on their own to an unpartitioned node.
     pub(super) orders_some_reads: bool,
     /// Whether some commands are sent as scripts and transactions.
     pub(super) varies_forms: bool,
@@ -78,16 +78,17 @@ pub(super) struct Setup {
     pub(super) clock: Clock,
     /// A node with a wrong wall clock, and its offset in milliseconds. A positive offset is ahead.
     pub(super) wrong_clock: Option<(usize, i64)>,
-    /// The node that is a virtual machine. While it is paused, its wall clock and its monotonic clock stand still.
-    /// After a pause of at least `CLOCK_STOP_MIN`, both stay behind by that time.
+    /// The node that runs in a virtual machine, whose wall clock and monotonic clock both stand still while it is
+    /// paused. After a pause of at least `CLOCK_STOP_MIN` they stay behind by that time. After a shorter one they catch
+    /// up.
     pub(super) virtual_machine: Option<usize>,
     /// Changes of a node's extra link delay, as (time, node, delay). They last until the faults end.
     pub(super) delays: Vec<(Duration, usize, Duration)>,
-    /// The gossip overlay of `quorumor compare`. If it is set, data shards also emit an event for each write that
-    /// becomes visible.
+    /// Which peers a node sends its writes to, in an experiment of `quorumor compare`. If it is set, data shards also
+    /// emit an event for each write that becomes visible.
     pub(super) overlay: Option<Overlay>,
-    /// The longest duration of a sync that something waits for, on a disk that is not slow. The periodic sync takes up
-    /// to `SYNC_INTERVAL` instead.
+    /// The longest that a disk sync takes if a reply or a message waits for it, unless the plan has made the disk slow.
+    /// The periodic sync takes up to `SYNC_INTERVAL` instead.
     pub(super) sync_time_max: Duration,
     /// A bug that is injected into the simulator's own hosts or clients, as opposed to the protocol.
     pub(super) defect: Option<Defect>,
@@ -103,8 +104,9 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    /// Returns what a node's transfers know about a link. A profile that emulates nothing stands for links within one
-    /// machine, and those do not count as direct.
+    /// Returns the properties of a link, as a node's `Transfers` sees them. A *direct* link runs between the network
+    /// ports of two machines. A profile that emulates nothing stands for links within one machine, so those are not
+    /// direct.
     pub(super) fn link(&self, wires: &Wires, round_trip: Duration) -> LinkProperties {
         let is_loopback = matches!(wires, Wires::Profile(it) if it.is_transparent());
         LinkProperties { round_trip, level: self.level, is_direct: !is_loopback }
@@ -173,9 +175,11 @@ impl Setup {
 
     /// In a cluster that is always strong, chooses at most one node whose clock is unreliable.
     ///
-    /// For 3 seeds in 8, the first node that the plan pauses is a virtual machine. That needs wire level 29, from which
-    /// voters notice that their clocks have stood still. For odd seeds, that node or else a random one has a wrong wall
-    /// clock, which is slow twice as often as fast.
+    /// For 3 seeds in 8, the first node that the plan pauses runs in a virtual machine. That needs wire level 29,
+    /// because only from then on do voters notice that their clocks have stood still.
+    ///
+    /// For odd seeds, one node has a wrong wall clock: the virtual machine if there is one, and otherwise a random
+    /// node. That clock is behind in two cases out of three, and otherwise ahead.
     pub(super) fn draw_wrong_clock(&mut self, plan: &Plan) {
         let mut rng = fastrand::Rng::with_seed(plan.seed);
         let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));
@@ -190,7 +194,7 @@ impl Setup {
         self.wrong_clock = (self.is_always_strong && plan.seed % 2 == 1).then_some((node, error));
     }
 
-    /// Whether a pause stops a node's clocks, which have missed `lag` so far.
+    /// Whether a pause stops a node's clocks, which earlier pauses have already left behind by `lag`.
     pub(super) fn stops_clocks(&self, node: usize, lag: Duration) -> bool {
         self.virtual_machine == Some(node) && lag < CLOCK_LAG_MAX
     }

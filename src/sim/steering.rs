@@ -79,7 +79,7 @@ impl World {
         let running_nodes = self.hosts().count();
         for (node, ..) in self.replicas().filter(|_| self.setup.layout.is_some()) {
             let table = &self.host(node)?.stored().table;
-            // A table is at rest if all shards are open, in the table's mode, and not moving.
+            // A table is at rest if all shards have begun to serve, are in the table's mode, and are not moving.
             if !table.is_at_rest() || table.nodes.len() != running_nodes {
                 return Some(format!("node {node} has the table {table:?}"));
             }
@@ -97,8 +97,8 @@ impl World {
         (summaries.len() < shards).then(|| "a shard has no replica".to_owned())
     }
 
-    /// Returns the sum of the log slots that all replicas have applied. It only measures progress: an unpartitioned
-    /// node's replica counts twice.
+    /// Returns the sum of the log slots that all replicas have applied. Use it only to detect progress: in an
+    /// unpartitioned cluster each replica counts twice, as its node's home replica and as a data replica.
     pub(super) fn slots(&self) -> u64 {
         let homes = self.shards().map(|(_, replica)| replica);
         homes

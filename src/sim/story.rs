@@ -4,8 +4,9 @@
 //! `n1`, `n2`, …, and the origin of a node's second incarnation is `n2/2`. A wake-up that sends no message and emits no
 //! protocol event is left out.
 //!
-//! A `Happening` is an event of the simulation, and an `Act` is a fault or command from the run's plan. The `describe`
-//! functions give the plain meaning of each variant.
+//! A `Happening` is an event of the simulation, and an `Act` is a fault or command from the run's plan. Many variants
+//! have short public names that cannot change, such as `Act::Go`. The text that each match arm prints says what its
+//! variant means.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -119,8 +120,8 @@ impl Story {
         stamp.written_at(name)
     }
 
-    /// Returns the heading for an event, before the event is performed. In a partitioned cluster only the plan's acts
-    /// get a heading, because that cluster's checker writes its own lines.
+    /// Returns the line that announces an event, or `None` if it gets none. Call it before the event is performed. In a
+    /// partitioned cluster only the plan's acts get a heading, because that cluster's checker writes its own lines.
     pub(super) fn heading(&self, world: &World, event: &SimEvent) -> Option<String> {
         match event {
             SimEvent::Plain(Happening::Act(act)) => Some(describe_act(world, act)),
@@ -161,7 +162,8 @@ impl Story {
         }
     }
 
-    /// Writes `heading`, and under it the effects of the step that was just performed.
+    /// Writes `heading`, and under it the effects of the event that was just performed: messages, replies and protocol
+    /// events.
     pub(super) fn step(&mut self, world: &World, heading: String) {
         self.name_new_origins(world);
         let output = world.output();
@@ -231,7 +233,7 @@ impl Story {
             }
             Message::Delta { chunk, digest, .. } => {
                 let digest = if digest.is_some() { ", with a digest" } else { "" };
-                // Only a delta's last chunk has `captured`.
+                // Only a delta's last chunk has `captured`, the sender's state when the delta began.
                 let last = if chunk.captured.is_some() { ", the last" } else { "" };
                 let writes = self.describe_writes(&chunk.writes);
                 format!("part {} of a delta{last}: {writes}{digest}", chunk.number + 1)
@@ -245,6 +247,8 @@ impl Story {
             Message::Answer { covers: false, .. } => "the answer that it lacks it".to_owned(),
             Message::Greet(handshake) => {
                 let resyncing = if handshake.filling { ", resyncing" } else { "" };
+                // `you` has the sender's decision on whether it accepts the receiver's data, and `entry` is the
+                // sender's own roster entry.
                 let you = handshake.you.map(|(_, member_state)| member_state);
                 let asks = if handshake.asks { ", asking for one" } else { "" };
                 let entry = handshake.entry.as_ref().map(|entry| self.format_stamp(entry.stamp));
@@ -319,7 +323,7 @@ impl Story {
             }
             Event::Collected { count } => format!("collects {count} tombstones"),
             Event::Unlisted { node } => format!("has no room in its roster for {}", name(*node)),
-            // The node has written its expiry watermark.
+            // The node has written its expiry watermark: the time up to which it treats TTLs as expired.
             Event::Claimed { dot } => format!("writes {dot}: by when deadlines have passed"),
             Event::Expired { count } => format!("forgets {count} keys that have expired"),
             Event::Renewed { .. } => "continues as a new origin".to_owned(),

@@ -59,7 +59,8 @@ impl Streams {
         world.set_timer(Time::START + world.plan().warm_up, Timer::Stream);
     }
 
-    /// Schedules the next call, and sends one request. If the cluster is always strong, every third request is a read.
+    /// Sends one request, and sets the timer for the next. If the cluster is always strong, every third request is a
+    /// read.
     pub(super) fn send_next(&mut self, world: &mut World) {
         let (now, number) = (world.now(), self.requests.len());
         let next = now + world.random_delay(self.pause_max).max(Duration::from_millis(1));

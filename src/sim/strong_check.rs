@@ -5,7 +5,8 @@
 //! - `linearizable`: the clients' history is linearizable. If the cluster switches modes, this holds for each period of
 //!   strong mode (see `periods`).
 //! - `kept`: in a cluster that switches, an acknowledged write is present at the end, unless a later write overwrote it
-//!   or it became an orphan for a valid reason. Also, only one `SET NX` of a key succeeds.
+//!   or a member that was left out of a switch has set it aside as an orphan. Also, only one `SET NX` of a key
+//!   succeeds.
 //! - `sees`: in a cluster that switches, a strong read reflects all writes acknowledged before it was sent. An eventual
 //!   read reflects all writes in its node's version vector.
 //! - `forgets`: expired keys are eventually purged.
@@ -13,7 +14,9 @@
 //! - `goes-on`: once the injected faults have ended, all nodes converge, and each serves a read and a write.
 //! - `stream`: see `streams`. `order` and `lost-update`: see `pipelines`. `past` and `lease`: see `guarantees`.
 //!
-//! `kept` and `sees` ask `single_writer` which values a read may return, given the writes that the reader must see.
+//! Apart from locks, the scenarios that switch modes write each checked key through a single node, which orders its
+//! writes. For `kept` and `sees`, this file decides which writes a reader must see, and `single_writer` then says which
+//! values it may get.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -58,15 +61,16 @@ const FINAL_KEY: &str = "last";
 /// The limit on the steps of the search for a linearization, for each key of a cluster that is always strong.
 const SEARCH_BUDGET: Budget = Budget { steps: 100_000 };
 
-/// What the checks have observed so far. They are implemented on `Trial`, which also has the world.
+/// What the checks have observed so far. The checks themselves are methods of `Trial`, because they also need the
+/// world.
 #[derive(Default)]
 pub(super) struct StrongChecker {
-    /// The clients' history. A record's client number is its node's index.
+    /// The clients' history. Each node has one client, so a record's `operation.client` is the index of its node.
     records: Records,
     /// For each (epoch, slot) of the log, the first voter that reached it and that voter's fingerprint there.
     fingerprints: BTreeMap<(u32, u64), (usize, Fingerprint)>,
-    /// The members that a switch may leave out: those that a request for a switch has named, and those that were
-    /// retired.
+    /// The members that a switch may have left out: those that a switch request has listed in `without`, and those that
+    /// were retired.
     excluded_members: BTreeSet<usize>,
     /// The epochs that have begun.
     epochs: BTreeSet<u32>,
@@ -108,8 +112,9 @@ impl TrialChecker for StrongChecker {
         }
         trial.send_final_requests()?;
         trial.check_history()?;
-        // A sole voter that has just restarted may still have to apply its log again and spread the results. Until then
-        // the cluster looks converged, but the stream lacks entries. So wait for the stream before failing.
+        // The stream check may fail at first although the cluster looks converged. If a sole voter has just restarted,
+        // it may still have to apply its log again and gossip the results, and until then the stream lacks entries. So
+        // give the check time to pass before reporting it.
         trial.wait_for(TIMEOUT, CONVERGENCE_POLL_INTERVAL, |it| it.check_stream().is_ok())?;
         trial.check_stream()
     }
@@ -117,6 +122,7 @@ impl TrialChecker for StrongChecker {
     /// Records the clients' requests.
     fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
         let Happening::Requests { node, requests } = happening else { return Ok(()) };
+        // Requests that are sent together form a pipeline, which is identified by the index of its first record.
         let pipeline = self.records.all.len();
         for (token, request) in requests {
             let action = match request {
@@ -167,9 +173,10 @@ impl TrialChecker for StrongChecker {
         Ok(())
     }
 
+    /// Adds the numbers of mode switches and writes to the run's result.
     fn count(&self, verdict: &mut Verdict) {
-        // Count the epochs that directly follow another. An aborted switch skips its strong epoch, as from 0 to 2, so
-        // it does not count.
+        // Epoch 1 after epoch 0 is a switch, and so is 2 after 1. An aborted switch goes from 0 straight to 2, and does
+        // not count.
         let follows_previous =
             |epoch: &&u32| epoch.checked_sub(1).is_some_and(|it| self.epochs.contains(&it));
         verdict.switches = self.epochs.iter().filter(follows_previous).count();
@@ -178,6 +185,7 @@ impl TrialChecker for StrongChecker {
 }
 
 impl Trial<'_, StrongChecker> {
+    /// Checks `stream` at every running node.
     fn check_stream(&self) -> Result<(), Fault> {
         self.world.shards().try_for_each(|(node, shard)| {
             let checked = self.streams.check(&self.world, shard);
@@ -185,8 +193,8 @@ impl Trial<'_, StrongChecker> {
         })
     }
 
-    /// Checks `forgets`: waits until all expired keys are purged. After the last expiry, each member must first publish
-    /// a few expiry watermarks.
+    /// Checks `forgets`: waits until all expired keys are purged. The time limit allows for the longest TTL, and then
+    /// for the members to agree that the keys may be purged (see `lifecycle::expiry`).
     fn await_collection(&mut self) -> Result<(), Fault> {
         let timeout = SCENARIO_TTL_MAX + 3 * GRACE;
         if self.wait_for(timeout, CONVERGENCE_POLL_INTERVAL, |it| it.world.has_collected())? {
@@ -226,8 +234,8 @@ impl Trial<'_, StrongChecker> {
             return Ok(());
         };
         let node = Some(record.operation.client);
-        // A cluster that is always strong has its whole history checked at the end. Here, only check that it never
-        // refuses a command as eventual mode would.
+        // If the cluster is always strong, `check_history` checks all replies at the end. Only the refusal that a
+        // command needs strong mode is caught here, since such a cluster must never give it.
         if self.world.setup.is_always_strong {
             return match reply {
                 ClientReply::NeedsStrong => {
@@ -252,9 +260,15 @@ impl Trial<'_, StrongChecker> {
         }
     }
 
-    /// Whether `read` may return `value_read` in a cluster that switches modes. A strong read must reflect all writes
-    /// acknowledged before it was sent, in either mode. An eventual read must reflect all writes in its node's vector.
-    /// An eventual write of a member that a switch left out may still be missing at other nodes.
+    /// Checks `sees`: whether `read` may return `value_read`, given all `writes` to its key. The reader is the node
+    /// that got the read.
+    ///
+    /// - In eventual mode, the read must reflect the writes in the reader's version vector, and all writes of earlier
+    ///   strong epochs.
+    /// - In strong mode, it must reflect all writes that were acknowledged before it was sent, in either mode. The
+    ///   exception is an eventual write by a member that a switch left out, which may not have merged yet.
+    ///
+    /// No read has to reflect a write that was set aside as an orphan.
     fn is_valid_read(&self, read: &Record, value_read: Option<&str>, writes: &[&Record]) -> bool {
         let (checker, sent_at) = (&self.checks, read.operation.asked);
         let Some(shard) = self.world.shard(read.operation.client) else { return true };
@@ -262,19 +276,19 @@ impl Trial<'_, StrongChecker> {
         if writes.is_empty() || shard.is_filling() {
             return true;
         }
-        // A read that had to wait is answered in the same step as other waiting requests, which may include later
-        // writes. The node's state after the step is then newer than what the read saw. So only an immediate answer is
-        // compared with that state.
+        // An eventual read is compared with the reader's current version vector, which is fair only if the read was
+        // answered at once. A read that had to wait is released together with other requests. If later writes are among
+        // those, the vector now includes writes that the read could not see.
         let is_immediate = sent_at == self.world.now();
         let status = shard.strong_status();
         let is_in_newest_epoch = checker.epochs.last().is_none_or(|newest| *newest == status.epoch);
-        // A node serves from its own copy only once it has all writes of earlier strong epochs, so it must reflect
-        // those.
+        // After a switch back to eventual mode, a node serves from its own copy only once it has all of the log's
+        // writes.
         let is_earlier_strong_write =
             |stamp: Stamp| stamp.epoch.is_strong() && stamp.epoch.0 < status.epoch;
         let orphans = self.orphans();
-        // Whether a write may be a late write that the reader cannot see yet. From wire level 24, which merges late
-        // writes through the log, a node always sees its own late writes.
+        // Whether a write may be a late write that the reader cannot see yet: an eventual write by a left-out member.
+        // From wire level 24 the writer itself must see it, because it merges its late writes before it serves again.
         let may_be_late = |write: &Record| {
             let writer = write.operation.client;
             checker.excluded_members.contains(&writer)
@@ -304,7 +318,8 @@ impl Trial<'_, StrongChecker> {
         }
     }
 
-    /// Returns the orphans that explain a missing write. They count only if some member may have been left out.
+    /// Returns the orphans of all running nodes. If no member can have been left out, returns none, because an orphan
+    /// is then no excuse for a missing write.
     fn orphans(&self) -> Orphans {
         let shards = self.world.shards().filter(|_| !self.checks.excluded_members.is_empty());
         Orphans::of(&self.world.setup, shards.map(|(_, shard)| shard))
@@ -375,8 +390,9 @@ impl Trial<'_, StrongChecker> {
                 .map_err(|what| self.fault(None, "linearizable", what));
         }
         let verdict = self.checks.records.history().check(SEARCH_BUDGET);
-        // The scenarios' keys that start with `p` are only set and read. Such a history needs no search, so an
-        // undecided one is a failure of the checker.
+        // `Undecided` lists the keys whose search ran out of steps, which is normally tolerated. But the scenarios only
+        // set and read the keys that start with `p`, and such a history needs no search. If one of those is undecided,
+        // the checker itself has failed.
         let is_undecided = match &verdict {
             linearizable::Verdict::Undecided(keys) => keys.iter().any(|key| key.starts_with('p')),
             _ => false,

@@ -31,7 +31,8 @@ fn assert_caught(
         bug(&mut setup);
         let world = World::with_setup(plan.clone(), setup, false);
         let mut strong_checker = StrongChecker::new(&world);
-        // `kept` checks the final values. The check of every read (`sees`) would report a lost write first.
+        // The checker `kept` looks for lost writes in the final values. To test it alone, turn off `sees`, which checks
+        // every read and would report the loss first.
         strong_checker.skips_read_check = checkers == ["kept"];
         let fault = trial::run_with_checker(strong_checker, world, None).fault;
         failed_checkers.push(fault.as_ref().map(|it| it.checker));

@@ -1,9 +1,12 @@
 //! Scripted tests of strong mode, unpartitioned and partitioned: wrong and stopped clocks, hung disks, and reply times.
 //!
-//! Keys expire by the time that a majority of the voters' clocks has reached. A TTL that counted from a lagging clock
-//! would end early, so a voter reads the other voters' clocks when a command sets one. A wrong clock is *outvoted* if
-//! the majority's clocks overrule it. A *lock* is a key set with `SET NX PX`, and it must never expire before its TTL
-//! in true time. A write whose outcome is in doubt gets the reply `UNKNOWN`.
+//! In strong mode a key expires once a majority of the voters' clocks has passed its expiry time. Suppose that a
+//! voter's clock is 1 s behind, and that it counts a TTL of 2 s from that clock. The key would then expire after only 1
+//! s. So a voter asks the other voters for their clocks (it takes *readings*) when a command sets a TTL. A wrong clock
+//! is *outvoted* if the majority's clocks overrule it.
+//!
+//! A *lock* is a key set with `SET NX PX`. It must never be *short*, that is, expire before its TTL in true time. A
+//! write gets the reply `UNKNOWN` if the node cannot tell its client whether it has taken effect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,6 +63,7 @@ impl TimingCluster {
         profile: &str,
         change: impl FnOnce(&mut Setup),
     ) -> Self {
+        // Start in strong mode, without the check for linearizability (`is_judged`).
         let strong = StrongSettings { starts: true, voters, is_judged: false };
         let settings = Settings {
             roster: true,
@@ -76,8 +80,9 @@ impl TimingCluster {
             has_startup: true,
             orders_some_reads: false,
             sync_time_max: MS / 2,
-            // An error of 0 leaves all clocks right. But `Setup::true_wall` adds 20 s whenever `wrong_clock` is set.
-            // Setting it from the start lets a test change the error later, without a jump of the other clocks.
+            // Node 0's clock is off by 0 ms, so all clocks are right. This is not the same as `None`, because
+            // `Setup::true_wall` adds 20 s to every clock while `wrong_clock` is set. If a test set it only later, all
+            // clocks would jump.
             wrong_clock: Some((0, 0)),
             ..Setup::plain(&plan)
         };
@@ -192,7 +197,7 @@ impl TimingCluster {
             .then(|| self.measure_lifetime(observer, &key, sent_at))
     }
 
-    /// Sets a TTL at every running voter, which makes it read the other voters' clocks.
+    /// Sets a TTL at every running voter, which makes that voter take readings of the other voters' clocks.
     fn refresh_clock_readings(&mut self) {
         for node in self.voters.clone() {
             if self.world.is_responsive(node) {
@@ -231,7 +236,8 @@ fn a_voter_with_a_hung_disk_serves_reads_after_a_write_has_timed_out() {
         cluster.answer(node, "SET key old");
         cluster.advance(SECOND);
         cluster.hung_node = Some(node);
-        // The other voters can still decide the first writes. At the primary, a later one must time out.
+        // The first writes can still succeed, because the other voters decide them. If the hung voter is the primary
+        // (index 0), one of the later writes must time out.
         let mut written = (0..200).map(|it| cluster.request(node, &format!("SET key {it}")));
         assert!(written.any(|it| matches!(it, ClientReply::Unknown)) || voter_index > 0);
         let read = cluster.send(node, "GET key");
@@ -283,10 +289,14 @@ fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
     }
 }
 
-/// The clock of `fast` is 10 s ahead and is outvoted. Then the third voter goes down, and that clock is corrected.
-/// Later a pause leaves the clock of `slow` 10 s behind, so `fast` is again 10 s ahead of it. `slow` has seen the
-/// offset change in between, and must no longer assume that `fast` is the wrong one. Otherwise it would grant a short
-/// lock.
+/// A voter must not rely on an outdated finding that another voter's clock is wrong.
+///
+/// 1. The clock of `fast` is 10 s ahead, and the other two voters outvote it.
+/// 2. The third voter goes down, and then the clock of `fast` is corrected.
+/// 3. A pause leaves the clock of `slow` 10 s behind, so `fast` is again 10 s ahead of it.
+///
+/// This looks like step 1, but now `slow` has the wrong clock. It has seen the offset change in between, and so must no
+/// longer trust its own clock over that of `fast`. Otherwise it would grant a short lock.
 #[test]
 fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
     let mut cluster = TimingCluster::new(false);
@@ -326,7 +336,8 @@ fn a_paused_machine_grants_no_short_lock() {
             cluster.pause_machine(paused, pause_milliseconds * MS);
             let sent_at = cluster.world.now();
             let first_reply = cluster.request(paused, "SET lock held NX PX 2000");
-            // With all voters back, the log's time catches up with the correct clocks, which would expire a short lock.
+            // Keys expire by the majority's clocks. Restart the stopped voters, so that the correct clocks are a
+            // majority again and a short lock does expire early.
             down.iter().for_each(|node| cluster.act(Act::Restart(*node)));
             let lifetime = cluster.measure_lifetime(other, "lock", sent_at);
             let case = format!(
@@ -342,8 +353,9 @@ fn a_paused_machine_grants_no_short_lock() {
     }
 }
 
-/// Each voter in turn is paused, and then the non-voter forwards a request for a lock. If the paused voter gets it, the
-/// TTL starts too early. Neither that voter nor another one that answers a retry may then grant the lock.
+/// Each voter in turn is paused, and then the non-voter forwards a request for a lock. If the request reaches the voter
+/// that was paused, that voter counts the TTL from its lagging clock, so the lock would be short. The client must then
+/// not get `OK`, either from that voter or from another one that answers a retry.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forwarded_lock_is_not_short_after_a_pause() {
@@ -397,8 +409,9 @@ fn a_forwarded_lock_survives_its_voter() {
     }
 }
 
-/// From wire level 29, a voter confirms the start of each TTL before it replies, by clock readings that travel with its
-/// proposal. This compares latency and message counts with level 28, which has no such confirmation.
+/// From wire level 29, before a voter replies to a command that sets a TTL, it checks that it has not counted the TTL
+/// from too early a time. It uses clock readings that travel with its proposal. This test compares latency and message
+/// counts with level 28, which has no such check.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
@@ -420,13 +433,13 @@ fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
                 [median, total, messages as f64]
             })
         });
-        // Each of the three figures relative to its baseline, for a client at the primary, a backup and the
-        // non-voter.
+        // Divide the median latency, the total latency and the message count by their values at level 28, for a client
+        // at the primary, at a backup and at the non-voter.
         let ratios = [0, 1, 2]
             .map(|node| [0, 1, 2].map(|figure| after[node][figure] / before[node][figure]));
         for (node, [median, total, messages]) in ratios.into_iter().enumerate() {
-            // Among 5 voters, a backup that proposes needs an extra reading from another backup. The non-voter's
-            // requests get the same allowance.
+            // Among 5 voters, a backup that proposes needs an extra reading from another backup, and so more messages.
+            // The non-voter's requests get the same higher limit.
             let messages_max = if voters == 5 && node > 0 { 1.25 } else { 1.05 };
             assert!(median.max(total) < 1.05 && messages < messages_max, "{profile} {ratios:.3?}");
         }
@@ -509,8 +522,8 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
             let done = count(|it| matches!(it, ClientReply::Answer(..)));
             let unknown = count(|it| matches!(it, ClientReply::Unknown));
             cluster.advance(5 * SECOND);
-            // A successful request at a node settles that node's writes of unknown outcome: they cannot take effect
-            // later. So the last of these totals must be final.
+            // Once a request at a node has succeeded, that node's earlier writes that ended in `UNKNOWN` can no longer
+            // take effect. So after one request at each of the four nodes, the fifth must read the final total.
             let totals = [0, 1, 2, 3, 0].map(|node| cluster.answer(node, "INCRBY count 0"));
             cluster.advance(5 * SECOND);
             let Answer::Integer(total) = cluster.answer(0, "INCRBY count 0") else {

@@ -270,13 +270,14 @@ impl<C: TrialChecker> Trial<'_, C> {
 impl TrialChecker for Checks {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
         let plan = trial.world.plan();
-        // With one peer per round, this lets every member exchange with every other a few times.
+        // A node opens each round with one peer. This many rounds let every member exchange with every other a few
+        // times.
         let rounds = u32::try_from(4 * plan.nodes + 20).unwrap_or(u32::MAX);
         let (interval, all_pairs_time) = (plan.settings.interval, plan.settings.interval * rounds);
         // Allow for reconnections, and for stalled exchanges to time out (`PATIENCE`). If all nodes resync at once,
         // none can send a full copy, and they stop waiting for one only after `LONELY_MAX`.
         let timeout = plan.detection * 3 + PATIENCE * 3 + LONELY_MAX + all_pairs_time;
-        // An expired key is purged only after `GRACE`, and after a few expiry watermarks from each member.
+        // An expired key is kept for `GRACE`. The members then need a few more messages to agree that it may be purged.
         let purge_time =
             if plan.has_deadlines() { SCENARIO_TTL_MAX + 2 * GRACE } else { Duration::ZERO };
         trial.run_until(trial.world.faults_end())?;

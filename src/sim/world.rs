@@ -4,8 +4,11 @@
 //! drives it one step at a time: [`World::next`] advances time to the next event and returns it, and [`World::perform`]
 //! executes it. Between the two, checkers can inspect all state.
 //!
-//! The world owns the clock, the network and the machines. A machine has a disk, and while it runs also a `host`, which
-//! holds its replicas. Machines are identified by their index.
+//! The world owns the clock, the network and the machines (`Node`), which are identified by their index. A machine has
+//! a disk. While it runs it also has a `Host`, the simulated process with its replicas.
+//!
+//! A world with a *layout* is a partitioned cluster (`--shards`). The public methods call an event a `Happening`.
+//! Within the simulator, `SimEvent` adds routed messages and the timers of simulated clients and operators.
 //!
 //! The same plan gives the same run, step by step, and a shard sees the world only through its inputs.
 //!
@@ -45,8 +48,9 @@ const WAKE_INTERVAL_MIN: Duration = Duration::from_micros(20);
 /// The act number that stands for `Act::FaultsEnd`, which is not in the plan's list.
 const FAULTS_END_ACT: u32 = u32::MAX;
 
-/// The shortest pause that leaves a virtual machine's clocks behind; after a shorter one they catch up. The protocol
-/// treats up to 50 ms plus a round trip as clock skew, so it could not detect a much shorter lag.
+/// Some pauses also stop a node's clocks, as when a virtual machine is suspended. After such a pause the clocks stay
+/// behind if it lasted at least this long, and otherwise they catch up. The protocol puts a lag of up to 50 ms plus a
+/// round trip down to clock skew, so it could not be expected to detect a much shorter one.
 pub(super) const CLOCK_STOP_MIN: Duration = Duration::from_millis(200);
 
 /// A message that was handed to the network, kept for the trace.
@@ -82,11 +86,11 @@ pub(super) struct Node {
     /// Whether it has left or was destroyed, and never starts again.
     is_gone: bool,
     /// Whether it may be dialled: it is a seed node, or has joined the cluster. Two nodes that are neither never
-    /// connect, because enough of them would bootstrap a cluster of their own.
+    /// connect to each other, because enough such nodes would bootstrap a cluster of their own.
     pub(super) is_dialable: bool,
     /// The events that arrived while it was paused.
     queued_events: VecDeque<SimEvent>,
-    /// The transfer frames that arrived while it was paused.
+    /// The frames of large-value transfers that arrived while it was paused.
     queued_frames: Vec<MessageInFlight>,
     /// Whether a tick of its large-value transfers is scheduled.
     is_tick_scheduled: bool,
@@ -216,12 +220,12 @@ impl World {
         &self.plan
     }
 
-    /// Returns a node's only shard, or with a layout its control shard, if the node is up.
+    /// Returns a node's home replica, if the node is up: its only shard, or with a layout its control shard.
     pub fn shard(&self, node: usize) -> Option<&Shard> {
         self.host(node)?.home()
     }
 
-    /// Returns the result of `shard` for each node that is up, with the node's index.
+    /// Returns the index and the home replica of each node that is up.
     pub fn shards(&self) -> impl Iterator<Item = (usize, &Shard)> {
         self.hosts().filter_map(|(node, host)| Some((node, host.home()?)))
     }
@@ -291,7 +295,7 @@ impl World {
     /// `None`.
     pub fn next(&mut self, end: Time) -> Option<Happening> {
         loop {
-            // A world that was made from a plan alone has no other kind of event.
+            // A world from `World::new` has no routed messages and no timers, so no event is skipped here.
             if let SimEvent::Plain(happening) = self.next_event(end)? {
                 return Some(happening);
             }
@@ -328,7 +332,7 @@ impl World {
         last_dot(self.shard(node)?)
     }
 
-    /// How many frames a node's journal has; after a crash, how many are left.
+    /// How many frames (appended groups of records) a node's journal has; after a crash, how many are left.
     pub fn frames(&self, node: usize) -> usize {
         self.nodes[node].disk.end()
     }
@@ -380,7 +384,7 @@ impl World {
         self.network.rng().choice(candidates)
     }
 
-    /// Returns the replica that a machine would recover if it lost all its unsynced frames now.
+    /// Returns the replica that a machine would recover if it lost the unsynced end of its journal now.
     pub(super) fn durable_copy(&self, node: usize, shard: ShardId) -> Option<Shard> {
         let (disk, id) = (&self.nodes[node].disk, id_of(node));
         // The copy is only inspected, so its seeds and its origin do not matter.
@@ -389,8 +393,8 @@ impl World {
         Some(replica)
     }
 
-    /// Schedules the plan's acts, the changes of link delays, and the end of the faults. Their times count from
-    /// `warm_up` after the start.
+    /// Schedules the plan's acts, the changes of link delays, and the end of the faults. Their times count from the end
+    /// of the warm-up, which lasts for `warm_up` from the world's start.
     pub(super) fn begin_load(&mut self, warm_up: Duration) {
         self.plan.warm_up = warm_up;
         let begin = Time::START + warm_up;
@@ -449,7 +453,8 @@ impl World {
         self.sent.clear();
     }
 
-    /// Runs `input` on a node's host, if the node is up, and then carries out the host's syncs, messages and timer.
+    /// Runs `input` on a node's host, if the node is up. Then schedules the disk syncs, the messages and the wake-up
+    /// that the host has asked for.
     pub(super) fn with_host(&mut self, node: usize, input: impl FnOnce(&mut HostContext<'_>)) {
         let (now, lag) = (self.clock(node), self.nodes[node].clock_lag);
         let Self { plan, setup, nodes, effects, .. } = self;
@@ -516,8 +521,9 @@ impl World {
             Scheduled::Sync { node, frames, .. } => {
                 self.unless_paused(Happening::Synced { node: node as usize, frames })
             }
-            // The node has stopped since this entry was scheduled, and so has forgotten the connection. If it has
-            // restarted, a `PeerUp` would announce a link for which no `PeerDown` ever follows. So drop the entry.
+            // The node has stopped since this entry was scheduled, and so has forgotten the connection. Drop the entry.
+            // If the node has restarted, it would otherwise get a `PeerUp` for a dead link, and never a matching
+            // `PeerDown`.
             Scheduled::PeerUp(node, peer)
                 if self.nodes[node as usize].connections[peer as usize] == 0 =>
             {
@@ -566,11 +572,12 @@ impl World {
             let status = self.shard(*node).map(Shard::strong_status);
             status.and_then(|status| status.primary) == Some(id_of(*node))
         };
-        // The node that is primary when the load begins plays the link profile's node 0.
+        // A link profile may treat its node 0 specially, for example by cutting it off. The node that is primary when
+        // the load begins takes that role.
         self.begin_profile((0..self.nodes.len()).find(is_primary).unwrap_or(0));
     }
 
-    /// Starts the link profile's timeline. `profile_node_zero` plays the profile's node 0.
+    /// Starts the link profile's timeline. The profile's rules for node 0 apply to the node `profile_node_zero`.
     pub(super) fn begin_profile(&mut self, profile_node_zero: usize) {
         self.network.begin_profile(self.now, profile_node_zero);
         self.tally = Tally::default();
@@ -667,7 +674,7 @@ impl World {
             Act::Restart(node) => self.restart(node),
             Act::SlowDisk(node) => self.nodes[node].disk.is_slow = true,
             Act::Copy(node) => self.nodes[node].disk.take_copy(),
-            // `BringBack` restores the copy. A running node's disk cannot be replaced.
+            // `BringBack` restores the disk from the last `Copy`. A running node's disk cannot be replaced.
             Act::BringBack(node) | Act::Wipe(node) if self.nodes[node].is_up() => {}
             Act::BringBack(node) => self.nodes[node].disk.restore_copy(),
             Act::Wipe(node) => self.nodes[node].disk = Disk::default(),
@@ -705,7 +712,7 @@ impl World {
         }
     }
 
-    /// Starts a machine, without links.
+    /// Starts a node's process. The caller must connect it to its peers.
     pub(super) fn start(&mut self, node: usize) {
         let state = &mut self.nodes[node];
         state.start_count += 1;
@@ -771,8 +778,8 @@ impl World {
         self.stop(node);
     }
 
-    /// Makes a peer push a delayed write with the Lamport counter `counter` to `node`. It is the only write of an
-    /// origin that has long been gone.
+    /// Makes a peer push a delayed write with the Lamport counter `counter` to `node`. The write is made up: it is the
+    /// only one of an origin that belongs to no present node.
     fn push_delayed_write(&mut self, node: usize, counter: u64, value: &[u8]) {
         let Some((_, peer)) = self.shards().find(|(peer, _)| *peer != node) else { return };
         let origin = Origin::of(NodeId(1), 1);

@@ -1,8 +1,11 @@
 //! The weaker check of a key's final contents, for a key whose exact contents the model cannot predict.
 //!
-//! That happens when a member stays away so long that it is *past the backlog*: a replica has dropped a tombstone or
-//! other state that the member's writes had to merge with. By rule 2 of `docs/returning.md`, a write may then survive a
-//! delete that it had not seen, or be set aside as an orphan.
+//! The model cannot predict a key once a member has stayed away so long that it is *past the backlog*: a replica has
+//! dropped a tombstone or other state that the member's writes had to merge with. By rule 2 of `docs/returning.md`, a
+//! write may then survive a delete that it had not seen, or be set aside as an orphan.
+//!
+//! So this check computes two bounds for the contents: the additions that certainly survived, and those that possibly
+//! did. An *addition* is a command that adds an item or increments a counter.
 //!
 //! An *item* is a string, or one field, member or element of a collection. Three rules still hold:
 //! - An item stays removed if its remover had seen it.
@@ -49,8 +52,8 @@ fn survivors<'a>(
     wall: WallTime,
 ) -> (Vec<&'a WriteCommand<'a>>, Vec<&'a WriteCommand<'a>>) {
     let is_orphan = |command: &WriteCommand<'_>| history.orphans.contains(&command.write.stamp);
-    // A writer past the backlog may have overwritten its own write with one that became an orphan. The earlier write
-    // then has no cell left, and counts as set aside too.
+    // Suppose that a writer past the backlog made the write W1, and overwrote it with W2, which later became an orphan.
+    // W1 had no cell left for the other replicas to receive, so it counts as set aside too.
     let is_set_aside = |command: &WriteCommand<'_>| {
         is_orphan(command)
             || command.write.is_past_backlog
@@ -58,6 +61,7 @@ fn survivors<'a>(
                     is_orphan(other) && other.follows(command) && other.removes(command)
                 })
     };
+    // An addition is certainly gone if an acknowledged command has seen and removed it, and was not set aside.
     let is_removed = |command: &WriteCommand<'_>| {
         let took_effect = |other: &WriteCommand<'_>| other.reply.is_some() && !is_set_aside(other);
         commands
@@ -75,6 +79,7 @@ fn survivors<'a>(
             {
                 true
             }
+            // Any other command may have removed the item, unless the addition is known to come after it.
             _ => {
                 other.position() != command.position()
                     && !command.follows(other)
@@ -90,7 +95,7 @@ fn survivors<'a>(
 }
 
 /// Whether `shown` has the additions of all `certain` commands of its type, and nothing beyond those of the `possible`
-/// ones.
+/// ones. No item may appear twice.
 fn is_within_bounds(
     shown: &Contents,
     certain: &[&WriteCommand<'_>],
@@ -99,7 +104,8 @@ fn is_within_bounds(
     let items: Vec<_> = shown.value.split(' ').collect();
     match (shown.key_type, shown.value.parse::<i64>()) {
         (None, _) => certain.is_empty(),
-        // A counter must be the value of a surviving `SET`, or 0, plus a sum of increments within the bounds.
+        // A counter is a base plus increments. The base is the value of a `SET` that possibly survived, or 0 if none
+        // certainly did. The increments sum to at least the certain ones, and at most the possible ones.
         (Some(Type::String), Ok(number)) => {
             let strings = possible.iter().filter(|it| matches!(it.action, Action::Set(_)));
             let may_lack_base = !certain.iter().any(|it| matches!(it.action, Action::Set(_)));
@@ -144,7 +150,8 @@ fn effective_commands(history: &KeyHistory) -> Vec<WriteCommand<'_>> {
     commands
 }
 
-/// Histories use only positive increments, so the sum over more commands is never smaller.
+/// Sums the increments among `commands`. Histories use only positive increments, so the sum over more commands is never
+/// smaller.
 fn sum_of_increments(commands: &[&WriteCommand<'_>]) -> i64 {
     commands.iter().map(|it| if let Action::Increment(by) = it.action { *by } else { 0 }).sum()
 }
@@ -174,7 +181,8 @@ impl WriteCommand<'_> {
         }
     }
 
-    /// Whether this command had seen `other`, or comes after it in the same transaction.
+    /// Whether this command's replica had `other` when it executed this command, or this command comes after `other` in
+    /// the same transaction.
     fn follows(&self, other: &Self) -> bool {
         self.write.view.seen.contains(&other.write_index)
             || self.write_index == other.write_index && self.command_index > other.command_index
@@ -185,6 +193,7 @@ impl WriteCommand<'_> {
     fn removes(&self, other: &Self) -> bool {
         match (self.action, other.action) {
             (Action::Set(_) | Action::Delete, _) => true,
+            // `SADD` replaces nothing: adding a member again leaves it in the set.
             (Action::Put(Type::Set, ..), _) => false,
             (
                 Action::Put(key_type, name, _) | Action::Remove(key_type, name),

@@ -1,12 +1,13 @@
-//! Checks the nodes' conflict records against explicit sets of the cells that each writer had seen. There are two
-//! rules:
+//! Checks the nodes' conflict records. For every cell, the test tracks which other cells its writer had seen. There are
+//! two rules:
 //! - If a concurrent write replaces a value, some node must record that value as lost.
-//! - A value must not be recorded as lost to a write whose node had held the value or a successor of it.
+//! - No node may record a value as lost to a write whose writer had stored that value, or a cell that overwrote it.
 //!
-//! The first rule has an exception: a late value that some writer saw and overwrote. A write through the log does not
-//! say what it had seen. Suppose that such a write replaces a stale copy of the value at another node. That node cannot
-//! tell whether the write had seen the value, as in `a_late_value_overwritten_through_the_log_is_no_conflict`, and so
-//! records nothing.
+//! The first rule does not apply to the value of a late write, if some writer saw that value and overwrote it. Suppose
+//! that laptops A and B both have the late value. A returns, and a client overwrites the value through the log. Then B
+//! returns, and that write replaces B's copy. A write through the log does not say which cells it had seen. So B cannot
+//! tell whether there was a conflict, and records nothing. `a_late_value_overwritten_through_the_log_is_no_conflict`
+//! tests this case.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::sim::world::World;
 
+/// The servers, which stay in the office, and two laptops that come and go.
 const NODES: usize = SERVERS + 2;
 
 /// Identifies a cell by the stamp of its write and its field.
@@ -31,7 +33,8 @@ struct TrackedCell {
     content: Content,
     /// The cells that this one overwrote at its node, and transitively those that they overwrote.
     overwritten: BTreeSet<TrackedCellId>,
-    /// All cells of the same key that causally precede this one.
+    /// All cells of the same key that causally precede this one, including those whose dots its writer had seen without
+    /// ever storing them.
     past: BTreeSet<TrackedCellId>,
 }
 
@@ -43,7 +46,8 @@ struct CellHistory {
     held: BTreeMap<usize, HeldCells>,
     /// Whether a tombstone of the key has been collected, after which the key is no longer checked.
     has_collected: bool,
-    /// The values that a concurrent write has replaced, each with whether it was a late write.
+    /// The values that a concurrent write has replaced. The flag says that the value was a late write: the node that
+    /// replaced it has a cell of a later epoch.
     replaced: BTreeMap<TrackedCellId, bool>,
     /// The values that a conflict record names as the loser.
     recorded: BTreeSet<TrackedCellId>,
@@ -58,7 +62,7 @@ struct HeldCells {
     ever: BTreeSet<TrackedCellId>,
 }
 
-/// Tracks cells and conflict records after every step of a [`Lan`].
+/// Tracks cells and conflict records after every step of a [`Lan`]. In a step, one node handles one input.
 #[derive(Default)]
 pub(super) struct ConflictObserver {
     /// The keys to check. A test adds each key before it writes the key.
@@ -68,7 +72,8 @@ pub(super) struct ConflictObserver {
     pub(super) records: Vec<Record>,
 }
 
-/// Whether a write of the first cell overwrites the second.
+/// Whether a write of the first cell overwrites the second: it has the same field, or replaces the whole key, as `SET`
+/// and `DEL` do.
 fn overwrites((_, field): &TrackedCellId, (_, other): &TrackedCellId) -> bool {
     field.is_whole_key() || field == other
 }
@@ -177,8 +182,8 @@ fn run(seed: u64) -> (usize, usize) {
         let (node, laptop) = (rng.usize(..NODES), rng.usize(SERVERS..NODES));
         match rng.u8(..40) {
             0..30 => {
-                // Every 50 steps two new key numbers are used. Only odd ones get deletes, because a collected tombstone
-                // ends a key's check.
+                // The test moves on to new keys every 50 iterations. Only keys with an odd number get deletes, because
+                // a key is no longer checked once one of its tombstones has been collected.
                 let (kind, number) = (["s", "h"][rng.usize(..2)], step / 50 * 2 + rng.usize(..2));
                 let (key, field) = (format!("{kind}{number}"), rng.u8(..3));
                 let line = match (kind, rng.u8(..20)) {
@@ -188,6 +193,7 @@ fn run(seed: u64) -> (usize, usize) {
                     _ => format!("HSET {key} f{field} v{step}"),
                 };
                 lan.conflict_observer.keys.entry(key).or_default();
+                // `run_unmodelled` hides the command from the `Lan`'s own model, so only the observer checks this key.
                 lan.run_unmodelled(if rng.bool() { node } else { laptop }, &[&line]);
                 lan.advance(Duration::from_millis(rng.u64(..4)));
             }

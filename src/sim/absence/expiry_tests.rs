@@ -58,6 +58,7 @@ fn a_key_expired_offline_has_no_effect_after_folds_restarts_and_a_switch_back() 
         lan.move_to(&[LAPTOP], OFFICE);
         lan.await_link(LAPTOP);
         lan.advance(SECOND / 100);
+        // Move the laptop to a third place, away from both the office and the other laptop.
         lan.move_to(&[LAPTOP], HOME + 1);
         lan.restart(LAPTOP);
         lan.rejoin_and_check();
@@ -65,8 +66,8 @@ fn a_key_expired_offline_has_no_effect_after_folds_restarts_and_a_switch_back() 
     }
 }
 
-/// Both laptops hold a late key with a TTL of 40 s. The first returns in time, and a server extends the TTL. The second
-/// returns after its own copy has expired, which must not delete the key.
+/// Both laptops have a key that was written offline, with a TTL of 40 s. The first returns in time, and a server
+/// extends the TTL. The second returns after its own copy has expired, which must not delete the key.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_late_key_survives_if_the_cluster_extended_its_ttl() {
@@ -88,14 +89,15 @@ fn a_late_key_survives_if_the_cluster_extended_its_ttl() {
     }
 }
 
-/// The laptop's list expires offline, and so counts as deleted. A late delete of a stream that has been written since
-/// would become an orphan, but this one must leave the servers' stream alone.
+/// The laptop's list expires offline, and so counts as deleted. Meanwhile a server creates a stream of the same name.
+/// An offline `DEL` of that key would become an orphan. The expiry must not, and must leave the stream alone.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_stream_of_the_same_name_makes_no_orphan() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
         lan.leave(&[LAPTOP]);
+        // The oracle that checks the other tests' commands does not see these.
         lan.run_unmodelled(LAPTOP, &["RPUSH q l", "PEXPIRE q 10000"]);
         lan.switch_to(Mode::Strong);
         lan.run_unmodelled(0, &["XADD q * job 1"]);

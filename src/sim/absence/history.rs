@@ -1,13 +1,18 @@
-//! Records the writes to one key, and checks the key's replies and final contents against the `model` of the merge
-//! rules.
+//! Records the writes to one key, and checks the key's replies and final contents against `model`, which implements the
+//! merge rules independently of the store. `oracle` observes the simulated cluster, and reports each write and reply to
+//! this file.
 //!
-//! A *view* is the set of writes that a replica had seen. Given a view, the model predicts a command's reply. The
-//! comparison is exact until the key has an orphan, or a replica *forgets* state that an absent member's writes have to
-//! merge with (the member is *past the backlog*). From then on the key only has to satisfy the weaker `bounds`.
+//! A *view* is the set of writes that a replica had seen. Given a view, the model predicts a command's reply. Normally
+//! the cluster must match that prediction exactly. Two cases make this impossible, and from then on the key only has to
+//! pass the weaker check in `bounds`:
+//! - The key has an orphan.
+//! - A replica has *forgotten* a tombstone, an expired key or a count: it has dropped that state, although an absent
+//!   member's writes still had to merge with it. A member for which such state is no longer kept is *past the backlog*.
 //!
-//! Requests on a key do not overlap. Strong mode is therefore linearizable if each reply follows from a set of writes
-//! that includes all that earlier strong requests saw or made. A late write may enter that set at any time, as another
-//! client's write would, but must do so before its own node's next request.
+//! This file also checks that strong mode is linearizable. The simulated clients send only one request per key at a
+//! time, so it is enough that each strong request sees every write that an earlier strong request saw or made. A late
+//! write is treated like a concurrent client's: it may become visible at any time. But the next strong request at the
+//! node that made it must see it.
 
 use std::collections::BTreeSet;
 
@@ -18,20 +23,22 @@ use crate::protocol::id::Origin;
 use crate::protocol::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::time::WallTime;
 
-/// The stamp with which the model runs a request that wrote nothing. It is above all real stamps.
+/// The stamp with which the model runs a request that wrote nothing, and so has no stamp of its own. It is above all
+/// real stamps.
 const LAST_STAMP: Stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
 
 /// The writes to one key. A write is identified by its index in `writes`.
 #[derive(Default)]
 pub(super) struct KeyHistory {
     pub(super) writes: Vec<Write>,
-    /// The order of the key's list elements, as the cluster chose it.
+    /// A sort key for each list element, taken from the cluster's cells. The model does not predict the order of
+    /// concurrent pushes.
     pub(super) ranks: Ranks,
     /// The writes that every later request in strong mode must see.
     committed: BTreeSet<usize>,
     /// Whether a replica forgot a delete, an expiry or a count before it received a write that had to merge with it.
     pub(super) has_forgotten_state: bool,
-    /// The stamps of the orphans seen at any replica, all of which `justifies_orphan` allowed.
+    /// The stamps of the key's orphans at any replica. The oracle adds one only if `justifies_orphan` is true.
     pub(super) orphans: BTreeSet<Stamp>,
 }
 
@@ -40,7 +47,7 @@ pub(super) struct KeyHistory {
 pub(super) struct View {
     pub(super) node: usize,
     pub(super) is_strong: bool,
-    /// The writes that the replica held, as indexes into `KeyHistory::writes`.
+    /// The writes that the replica had made or merged, as indexes into `KeyHistory::writes`.
     pub(super) seen: BTreeSet<usize>,
 }
 
@@ -62,13 +69,16 @@ pub(super) struct Write {
     pub(super) dots: Vec<Dot>,
     /// The reply to each action, or `None` unless the write was acknowledged.
     pub(super) replies: Option<Vec<String>>,
-    /// Whether a replica still lacked this write after it had stopped keeping tombstones for the absent writer.
+    /// Whether the writer was past the backlog: a replica had stopped keeping tombstones for it, before that replica
+    /// got this write.
     pub(super) is_past_backlog: bool,
-    /// Whether the write has a cell that replaces an expired key. No such cell is needed once all members have
-    /// confirmed the expiry. `add` sets this to `true`, and the oracle then corrects it from the journaled cells of a
-    /// client's write. It matters only if there is an `expiry_delete`.
+    /// Whether one of the write's cells deletes the contents that the key had before it expired. A write to an expired
+    /// key normally has such a cell, but needs none once all members have confirmed the expiry.
+    ///
+    /// `add` sets this to `true`. For a client's write, the oracle then corrects it from the journaled cells. It
+    /// matters only if there is an `expiry_delete`; see `model_request`.
     pub(super) replaces_expired: bool,
-    /// The effect that deletes the old key, if this write found it expired.
+    /// If this write found the key expired, the model's effect that deletes the expired contents.
     expiry_delete: Option<Effect>,
     predicted_replies: Vec<String>,
     /// What the write changes in the model.
@@ -81,14 +91,14 @@ impl KeyHistory {
         !self.has_forgotten_state && self.orphans.is_empty()
     }
 
-    /// Returns the writes of which a replica `holds` at least one dot. One is enough, because a write's other cells may
-    /// have been superseded in transit.
+    /// Returns the writes that a replica has seen. `holds` says whether the replica has a dot. One dot of a write is
+    /// enough, because newer writes may have replaced its other cells before they were sent.
     pub(super) fn writes_held(&self, holds: impl Fn(Dot) -> bool) -> BTreeSet<usize> {
         self.writes_where(|write| write.dots.iter().any(|dot| holds(*dot)))
     }
 
-    /// Adds a write that a replica has just made. While the check is exact, it fails if the stamp is too low, or if the
-    /// model says that the call writes nothing.
+    /// Adds a write that a replica has just made. If the key `is_exact`, this fails in two cases: the stamp is not
+    /// above those of all writes that the replica had seen, or the model says that the call writes nothing.
     pub(super) fn add(
         &mut self,
         call: Call,
@@ -129,8 +139,9 @@ impl KeyHistory {
         }
     }
 
-    /// Adds the delete that a join writes for a key that expired while its node was disconnected. Its stamp must be
-    /// just above the writes in `view`, so that it deletes nothing that others have written since.
+    /// Adds a delete that no client asked for. A returning node writes it during its join, for a key that expired while
+    /// the node was disconnected. Its Lamport counter must be exactly one above that of the last write in `view`, so
+    /// that it deletes nothing that other nodes have written since.
     pub(super) fn add_expiry_delete(
         &mut self,
         view: View,
@@ -159,8 +170,9 @@ impl KeyHistory {
         self.writes.iter().rposition(|it| it.call.actions != [Action::DeleteExpired])
     }
 
-    /// Checks and stores the replies to the latest client write. `is_never_late` says that the writer takes part in
-    /// every mode switch, so every later request in strong mode must see the write.
+    /// Checks and stores the replies to the latest client write. `is_never_late` says that the writing node takes part
+    /// in every mode switch. Every later request in strong mode must then see the write, even if it was made in
+    /// eventual mode.
     pub(super) fn acknowledge(
         &mut self,
         replies: Vec<String>,
@@ -182,8 +194,9 @@ impl KeyHistory {
         Ok(())
     }
 
-    /// Checks the replies to a call that wrote nothing. The replica that ran the call is not known, so the replies must
-    /// match any one of `views`.
+    /// Checks the replies to a call that wrote nothing. Such a call leaves no journal record, so it is not known which
+    /// replica ran it, or when. `views` has all the views that it may have run on, and the replies must match one of
+    /// them.
     pub(super) fn check_read(
         &mut self,
         call: &Call,
@@ -209,16 +222,16 @@ impl KeyHistory {
             let reasons = Vec::from_iter(reasons).join(", or ");
             return Err(format!("the reply is {replies:?} without a write; {reasons}"));
         };
-        // If the call saw a write in every view that explains the replies, later strong requests must see that write
-        // too.
+        // If all matching views are from strong mode and contain a write, the call has certainly seen that write. Later
+        // strong requests must then see it too.
         let is_certain =
             |index: &&usize| matching.iter().all(|it| it.is_strong && it.seen.contains(index));
         self.committed.extend(first.seen.iter().filter(is_certain));
         Ok(())
     }
 
-    /// Checks a replica of a converged cluster. It must show every acknowledged write, and the unacknowledged ones that
-    /// it has `seen`.
+    /// Checks the contents that a replica of a converged cluster returns (`shown`). They must be the merge of all
+    /// acknowledged writes, and of the unacknowledged ones that the replica has `seen`.
     pub(super) fn check_contents(
         &self,
         shown: &Contents,
@@ -242,15 +255,17 @@ impl KeyHistory {
         }
     }
 
-    /// Whether the key may have an orphan. That takes an increment and a member past the backlog, because a join then
-    /// cannot tell which part of a count is new.
+    /// Whether the key is allowed to have an orphan. That requires a write that increments, and a member past the
+    /// backlog. When such a member returns, it may be unable to tell which part of its count the cluster already has,
+    /// and so sets the count aside.
     pub(super) fn justifies_orphan(&self) -> bool {
         self.writes.iter().any(Write::increments)
             && (self.has_forgotten_state || self.writes.iter().any(|it| it.is_past_backlog))
     }
 
-    /// Returns the writes that a call must reflect. In strong mode these include the committed writes and those of the
-    /// client's own node, whether or not the replica has them.
+    /// Returns the writes that a call must see. In eventual mode these are the writes in its view. Strong mode adds
+    /// `required_in_strong_mode`, and the acknowledged writes that the client's node has made for its own clients. It
+    /// adds them even if the view lacks them, so that a stale replica fails the check.
     fn required_writes(&self, call: &Call, view: &View) -> BTreeSet<usize> {
         let mut required = view.seen.clone();
         if view.is_strong && self.is_exact() {
@@ -268,11 +283,12 @@ impl KeyHistory {
         (0..self.writes.len()).filter(|index| test(&self.writes[*index])).collect()
     }
 
-    /// Prepares a request to the model, at a replica that holds the writes in `seen`.
+    /// Prepares a request to the model, at a replica that has seen the writes in `seen`.
     fn model_request(&self, seen: &BTreeSet<usize>, stamp: Stamp, wall: WallTime) -> Request<'_> {
-        // The replica may hold write B but lack write A, which B had seen. Suppose that A recreated the key after all
-        // members had confirmed its expiry. That expiry is final, so the old contents are gone even without A. So apply
-        // A's `expiry_delete`.
+        // A replica can have a write and lack an earlier one. For example, the key expires, and all members confirm
+        // that. Write A then recreates the key, and needs no cell that deletes the old contents. Write B follows A, and
+        // reaches this replica first. The old contents are gone here too, because the expiry was confirmed. But in the
+        // model only A's effects delete them, so add A's `expiry_delete`.
         let missing_predecessors = seen
             .iter()
             .flat_map(|index| self.writes[*index].view.seen.difference(seen))

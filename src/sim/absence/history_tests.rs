@@ -1,7 +1,8 @@
 //! Tests that each check of a key's `KeyHistory` rejects a wrong result.
 //!
-//! Writes are numbered from 0, and a `seen` argument lists those that the replica holds. With `has_forgotten_state`, a
-//! replica has dropped state that an absent member needed, so only the weaker `bounds` apply.
+//! Writes are numbered from 0, and a `seen` argument lists those that the replica has seen. With `has_forgotten_state`,
+//! a replica has dropped state that an absent member needed (that member is *past the backlog*), so only the weaker
+//! check in `bounds` applies.
 
 use super::command::{Action, Contents, Type};
 use super::history::{Call, KeyHistory, View};

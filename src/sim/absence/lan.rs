@@ -1,8 +1,11 @@
-//! A simulated cluster that is driven one command at a time, with checks after every step.
+//! A simulated cluster that is driven one command at a time, with checks after every *step*: one event that one node
+//! handles.
 //!
 //! Each node is at a numbered *place*, and reaches only the nodes at the same place. The *servers* stay at the place
-//! called the *office*. The *laptops* leave it and return. A *history* is one run: a sequence of commands, moves,
-//! restarts and mode switches.
+//! called the *office*. The *laptops* leave it and return. A *history* is one run: a sequence of commands, moves
+//! between places, restarts and mode switches.
+//!
+//! Three checkers observe the steps: `Oracle`, `Losses` and `Progress`. A failed check is called a *fault*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,8 +60,9 @@ pub(super) const OFFICE: u8 = 0;
 /// The first place other than the office. Any greater number is a place too.
 pub(super) const HOME: u8 = 1;
 
-/// A key that is written once, at the start. A node that lacks it exposes a partial store, which a join must never do.
-/// A flush or `run_unmodelled` may delete it, and so ends this check.
+/// A key that is written once, at the start, and that every node must have from then on. A node that lacks it shows
+/// only part of its data, which must not happen even while it joins a full copy. A flush or `run_unmodelled` may delete
+/// the key, so either ends this check.
 const SENTINEL_KEY: &str = "fixed";
 
 /// How many times `switch` waits 2 s for a switch to finish.
@@ -67,7 +71,7 @@ const SWITCH_ATTEMPTS: usize = 10;
 /// How many times `rejoin_and_check` polls for convergence, at intervals of 0.5 s.
 const CONVERGENCE_POLLS_MAX: usize = 300;
 
-/// The cluster counts as converged once this many polls in a row find it settled.
+/// The cluster counts as converged once this many polls in a row find the nodes equal and nothing pending.
 const SETTLED_POLLS: usize = 4;
 
 /// The settings of a history.
@@ -114,8 +118,8 @@ impl Default for Conditions {
     }
 }
 
-/// The cluster and its checkers. Virtual time stops at the first failed check, which the oracle stores, and when two
-/// separate clusters meet.
+/// The cluster and its checkers. Virtual time stops at the first failed check, which the oracle stores. It also stops
+/// when the two halves of a split cluster meet; see `is_split`.
 pub(super) struct Lan {
     pub(super) world: World,
     conditions: Conditions,
@@ -135,11 +139,13 @@ pub(super) struct Lan {
     replies: Vec<Option<String>>,
     /// The counts of the run so far. The method `result` adds the remaining fields.
     result: Verdict,
-    /// The nodes with an index below this must hold [`SENTINEL_KEY`] after every step.
+    /// The nodes with an index below this must have [`SENTINEL_KEY`] after every step. 0 turns the check off.
     sentinel_holders: usize,
-    /// Whether a node had a warning of a possible split for its operator when `retire_others` was called on it.
+    /// Whether some node showed its operator a warning that the cluster might split, at a time when `retire_others` was
+    /// called on it.
     has_warned_of_split: bool,
-    /// Whether two clusters have met that cannot merge. The history then ends with `check_and_end_split`.
+    /// Whether the cluster has split into two strong clusters, which cannot merge, and these have met. That can happen
+    /// after the two sides of a partition have retired each other. The history then ends with `check_and_end_split`.
     pub(super) is_split: bool,
     #[cfg(test)]
     pub(super) conflict_observer: super::conflicts_tests::ConflictObserver,
@@ -168,6 +174,7 @@ impl Lan {
             #[cfg(test)]
             conflict_observer: Default::default(),
         };
+        // A limited backlog may overflow, and replicas may then drop tombstones that an absent member still needs.
         lan.oracle.may_forget = backlog.is_some();
         lan.trace(&format!("{conditions:?}"));
         lan.advance(4 * SECOND);
@@ -202,11 +209,12 @@ impl Lan {
             retire_after,
             durability,
             delta_bytes_max: chunk_bytes,
+            // The cluster starts in eventual mode. `is_judged` is only for runs that stay in strong mode throughout.
             strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
             ..Settings::default()
         };
         let link = Link { latency: Duration::from_millis(2), ..Link::default() };
-        // The last machine is a spare, which a backup may seed.
+        // The last node is a spare that is not a member. `start_spare_from` may start it from a backup.
         let plan = Plan::idle(
             scenario.name(),
             seed,
@@ -279,11 +287,12 @@ impl Lan {
         result.steps += 1;
         #[cfg(test)]
         self.conflict_observer.observe(world, node);
-        // A longer journal means that the step may have written.
+        // `frames` is the length of the node's journal. If it has grown, the step may have written.
         if world.frames(node) > frames_before {
             oracle.observe_writes(world, node, frames_before);
             losses.observe_origins(world, node);
         }
+        // Record which writes this node has seen, for the pending requests of the clients that can reach it.
         oracle.observe_views(world, node, |client_node| places[client_node] == places[node]);
         self.observe_events(node);
         self.observe_replies();
@@ -313,6 +322,8 @@ impl Lan {
                 }
                 // The node has joined a peer's full copy with its own data.
                 Event::Rebuilt { .. } => oracle.observe_keys(world),
+                // The node has collected tombstones or purged expired keys, perhaps some that an absent member still
+                // needs.
                 Event::Collected { .. } | Event::Expired { .. } if oracle.may_forget => {
                     losses.may_have_forgotten = true;
                     oracle.observe_keys(world)
@@ -322,7 +333,8 @@ impl Lan {
         }
     }
 
-    /// Passes the replies of the last step to the checkers, and fails if a request was not served.
+    /// Passes the replies of the last step to the checkers. Fails the run if a request that had to be answered was
+    /// refused or is overdue.
     fn observe_replies(&mut self) {
         let Self { world, oracle, losses, progress, result, .. } = self;
         let mut unserved = progress.overdue(world.now());
@@ -353,7 +365,8 @@ impl Lan {
         self.advance_until(time, |_| false);
     }
 
-    /// Performs a fault or an operator's action, and tells the checkers of it. `Act::End` is a graceful shutdown.
+    /// Performs a node failure or an operator's action, and tells the checkers of it. `Act::End` is a graceful
+    /// shutdown.
     pub(super) fn act(&mut self, act: Act) {
         self.trace(&format!("{act:?}"));
         if let Act::Crash(node) | Act::End(node) = act {
@@ -410,7 +423,8 @@ impl Lan {
         }
     }
 
-    /// Requests a mode switch without the laptops that are away, and waits for it. Returns whether it finished.
+    /// Requests a mode switch, and waits for it. A switch to strong mode leaves out the laptops that are away. Returns
+    /// whether the switch finished. If it did not although the office has a majority, the run fails.
     pub(super) fn switch(&mut self, to: Mode) -> bool {
         let away = (0..self.places.len()).filter(|node| self.places[*node] != OFFICE);
         let without: Vec<_> = away.filter(|_| to == Mode::Strong).map(id_of).collect();
@@ -418,7 +432,8 @@ impl Lan {
         let (order, layout) =
             (SwitchOrder { without, ..SwitchOrder::to(to) }, self.conditions.layout);
         let must_finish = progress::can_switch(&self.world, &self.places);
-        // A changed `--consistency` switches the mode only if a majority of all members has it.
+        // A changed `--consistency` switches the mode only if a majority of all members runs with it. Only the nodes in
+        // the office are restarted, so use the flag only if they are such a majority.
         let running = self.world.hosts().map(|(node, _)| node);
         let office = Vec::from_iter(running.filter(|node| self.places[*node] == OFFICE));
         let by_flag = self.conditions.switches_by_flag
@@ -442,8 +457,8 @@ impl Lan {
                 None => host.home().map_or(self.mode, Shard::mode),
                 Some(_) => host.stored().table.mode,
             };
-            // A node with a changed flag already reports strong mode while it waits for the switch, so also check that
-            // no node holds requests.
+            // A node with a changed flag already reports strong mode while it waits for the switch. So also check that
+            // no node in the office still delays requests (`Posture::Held`).
             let is_held = by_flag
                 && self.world.shards().any(|(node, shard)| {
                     self.places[node] == OFFICE && shard.posture() == Posture::Held
@@ -472,7 +487,7 @@ impl Lan {
         shard.export_head(&mut append);
         let (cells, _) = shard.back_up(&Cursor::default(), usize::MAX);
         restore::record(cells, &mut append);
-        // A real restore draws this id at random.
+        // A restored backup begins a new generation. A real restore draws its id at random.
         let generation_id = 7;
         shard.backup_source().fork(generation_id, Epoch(0), shard.vector(), &mut append);
         append
@@ -533,7 +548,8 @@ impl Lan {
         self.submit(node, Vec::from_iter(commands.reduce(Command::followed_by)), timeout)
     }
 
-    /// Runs a pipeline that the oracle does not see. It may delete [`SENTINEL_KEY`], but no key that the oracle tracks.
+    /// Runs a pipeline that the checkers are not told of. It may delete [`SENTINEL_KEY`], but no key that the oracle
+    /// tracks.
     pub(super) fn run_unmodelled(&mut self, node: usize, lines: &[&str]) {
         self.sentinel_holders = 0;
         self.submit(node, lines.iter().map(|it| Command::new(it.split(' '))).collect(), LONG_WAIT);

@@ -1,16 +1,19 @@
 //! Checks that no data is lost silently.
 //!
-//! The checker replays all answered requests on a model of a single Redis server, and compares the converged cluster
-//! with it. The cluster may lack content that Redis would have, or show content that would have expired there, only if
-//! a node has reported a conflict on that key (`Event::Conflict`) or has an orphan of it. Any other such difference is
-//! a *silent loss*. To check TTLs too, each key is also read as of just after each of its future expiry times.
+//! The checker replays all answered requests on a model of a single Redis server (`redis`), and compares the converged
+//! cluster with it. Two kinds of difference matter: the cluster lacks content that Redis would have, or shows content
+//! that would have expired in Redis. Either is allowed if a node has reported a conflict on that key
+//! (`Event::Conflict`) or has an orphan of it. Otherwise it is a *silent loss*, and the check fails.
 //!
-//! A key with a request of unknown outcome is not compared with the model.
+//! To check TTLs too, each key is also read with the clock set to just after each of its future expiry times. A key
+//! with a request of unknown outcome is not compared with the model.
 //!
-//! The check is weaker once a replica has *forgotten* a delete or an expiry, that is, dropped it because the backlog
-//! was full. By rule 2 of `docs/returning.md`, a write then survives an expiry that it had not seen, and the expiry may
-//! have left no trace. So expired content is accepted. A TTL or a value may likewise survive a forgotten `DEL`,
-//! `PERSIST` or `RENAME` that had not seen it.
+//! The check is weaker once a replica may have *forgotten* a delete or an expiry. That means that it has dropped the
+//! tombstone or the expired key while a member was away, because the backlog was full. For example, a server deletes
+//! `k` while an absent laptop writes to `k`. Without the tombstone, the laptop's write survives when it returns, and
+//! there may be no trace of a conflict (see `docs/returning.md`). From then on the checker therefore accepts
+//! - content that would have expired in Redis;
+//! - a value or a TTL that has survived a `DEL`, `PERSIST` or `RENAME`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -31,15 +34,18 @@ use crate::sim::world::World;
 pub(super) struct Losses {
     /// All requests, in the order in which they were sent. Requests on one key do not overlap.
     requests: BTreeMap<Token, Request>,
-    /// The node of each origin.
+    /// The node that writes, or once wrote, under each origin.
     writers: BTreeMap<Origin, usize>,
     /// The keys on which a node has reported a conflict.
     pub(super) conflicted_keys: BTreeSet<String>,
-    /// Whether a replica has collected tombstones or purged keys in a history in which members can be past the backlog.
+    /// Whether a replica may have forgotten a delete or an expiry. Set when one collects tombstones or purges keys, if
+    /// this run allows that before all absent members have them.
     pub(super) may_have_forgotten: bool,
-    /// Each key's expiry times. For a relative TTL the time is known only as a range.
+    /// All expiry times that commands have set on each key, in milliseconds. Each is a range, because a relative TTL
+    /// starts at an unknown time between the request and its reply.
     expiries: BTreeMap<String, Vec<RangeInclusive<u64>>>,
-    /// How many keys had to match at the last check: those without a conflict, an orphan or a pending request.
+    /// How many keys the last check compared with the model: those without a conflict, an orphan or a request of
+    /// unknown outcome.
     pub(super) keys_compared: usize,
 }
 
@@ -53,15 +59,17 @@ struct Request {
 struct Reply {
     /// The answer to each command. Empty if the request was refused.
     answers: Vec<Answer>,
-    /// The node that wrote in eventual mode, and the end of its journal at the reply.
+    /// For a write in eventual mode: the node that made it, and the end of that node's journal at the time of the
+    /// reply.
     journal_position: Option<(usize, usize)>,
     /// Whether that node crashed before it had synced its journal up to that position.
     may_be_lost: bool,
 }
 
 impl Losses {
-    /// Whether a command on this key would run after all earlier ones, and clearly before or after each expiry time.
-    /// Only such commands have a result that the model can predict.
+    /// Whether the model can predict the result of a command that is sent on this key now. It cannot while an earlier
+    /// request on the key may still run. Nor can it close to an expiry time, because the command could run before or
+    /// after the expiry.
     pub(super) fn can_predict(&self, key: &str, WallTime(now): WallTime) -> bool {
         let (before, after) = EXPIRY_MARGINS_MS;
         !self.has_pending_request(key) && !self.may_expire_within(key, now - after..=now + before)
@@ -86,8 +94,8 @@ impl Losses {
                 (all.clone(), *written)
             }
             ClientReply::Answer(answer, written) => (vec![answer.clone()], *written),
-            // A flush that one shard refuses may have run in another, so it counts as executed. The model lets any
-            // flush spare any key.
+            // A command without keys is a flush. If one shard refuses it, another may still have run it, so it counts
+            // as executed. That is safe, because in the model each key may also survive a flush.
             ClientReply::Refused(_) if commands[0].keys.is_empty() => (vec![Answer::Ok], None),
             ClientReply::Refused(_) | ClientReply::NeedsStrong => (Vec::new(), None),
             ClientReply::Unknown | ClientReply::Unexpected(_) => return,
@@ -96,7 +104,8 @@ impl Losses {
             let (Some(source), Some(target)) = (command.keys.first(), command.keys.last()) else {
                 continue;
             };
-            // Only `RENAME` has two keys. Its target inherits the source's expiry times.
+            // Only `RENAME` has two keys, and its target inherits the source's expiry times. For any other command
+            // `source` and `target` are the same key, so there is nothing to inherit.
             let mut expiries = self.expiries.get(source).cloned().unwrap_or_default();
             expiries.retain(|_| source != target);
             expiries.extend(command.expiries(wall));
@@ -115,7 +124,8 @@ impl Losses {
         self.writers.extend(replicas.map(|(.., shard)| (shard.config().origin, node)));
     }
 
-    /// Records that a node with `Durability::Interval` is about to crash, and so may lose its last eventual writes.
+    /// Call this before a node with `Durability::Interval` crashes. Marks its eventual-mode writes that are not synced
+    /// yet as possibly lost.
     pub(super) fn on_crash(&mut self, world: &World, node: usize) {
         let is_unsynced = |(writer, end)| writer == node && end > world.nodes[node].disk.durable();
         for reply in self.requests.values_mut().filter_map(|it| it.reply.as_mut()) {
@@ -135,9 +145,10 @@ impl Losses {
                 let may_be_forgotten = self.may_have_forgotten && command.deletes();
                 let is_certain = !reply.may_be_lost && !may_be_forgotten;
                 redis.run(command, answer, is_certain);
-                // Exempt the target of a `RENAME` in two cases. A conflict on the source explains what the target
-                // lacks. And once deletes are forgotten, a write that the `RENAME` had not seen stays under the old
-                // name.
+                // Exempt the target of `RENAME from to` in two cases:
+                // - `from` is exempt. Whatever it has lost is missing from `to` as well.
+                // - Deletes may have been forgotten. A write to `from` that the `RENAME` had not seen then stays in
+                //   `from`, while Redis would have moved it to `to`.
                 if let ([from, to], Answer::Ok) = (&command.keys[..], answer)
                     && (exempt.contains(from) || self.may_have_forgotten)
                 {
@@ -155,8 +166,9 @@ impl Losses {
         Ok(())
     }
 
-    /// Checks that the replicas agree on `key`, now and after each future expiry time. If `values` lists the model's
-    /// possible values, the replicas must match one of them at all these times.
+    /// Checks that the replicas agree on `key`, now and after each future expiry time. `possible_values` has the values
+    /// that the key may have in the model, or is `None` if the key is not compared with the model. One of these values
+    /// must match the replicas at all those times.
     fn check_key(
         &self,
         world: &World,
@@ -192,7 +204,7 @@ impl Losses {
                 Some(format!("at {} the cluster {what}: it shows {shown:?}", wall.0))
             })
         };
-        // This is `None` as soon as one possible value has no difference.
+        // The result is `None` if any possible value matches, that is, has no difference.
         let differences: Option<Vec<_>> = values.into_iter().flatten().map(difference).collect();
         match differences.and_then(|all| all.into_iter().next()) {
             Some(what) => Err(format!("no conflict and no orphan, but {what}")),

@@ -168,12 +168,12 @@ fn causally_ordered_writes_are_no_conflict() {
     ];
     for (round, mode) in [Mode::Eventual, Mode::Strong, Mode::Eventual].into_iter().enumerate() {
         assert!(round == 0 || lan.switch(mode));
-        // The servers see this write before they replace it below, so it must not cause a conflict either.
+        // The office sees this write before it replaces it below, so the write must not cause a conflict either.
         lan.send_each(LAPTOP, "key8", &["SET 0"]);
         lan.rejoin_and_check();
         lan.move_to(&[LAPTOP], HOME);
         lan.advance(2 * SECOND);
-        // Key number n gets the first n + 1 commands, each from another server than the one before.
+        // Key number n gets the first n + 1 commands, each from another office node than the one before.
         for (step, command) in commands.into_iter().enumerate() {
             for key in step..commands.len() {
                 lan.send_each((step + key) % 3, &format!("key{key}"), &[command]);

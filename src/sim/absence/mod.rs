@@ -7,9 +7,9 @@
 //! - **The merge rules.** `oracle` observes which writes a replica had seen when it ran a command. From that and the
 //!   command alone, `model` predicts the reply and the data. `history` compares the predictions with the cluster's
 //!   results, key by key, and checks that strong mode is linearizable. The comparison is exact, with or without mode
-//!   switches. The exception is a key of which a replica has dropped state that a member still needed, because the
-//!   backlog was full or the member was restored from an old copy. Such a key only has to satisfy the weaker check in
-//!   `bounds`.
+//!   switches, except in one case. A replica may have dropped some state of a key, such as a tombstone, that a member
+//!   still needed: because the backlog was full, or because the member was restored from an old copy. Such a key only
+//!   has to satisfy the weaker check in `bounds`.
 //! - **No silent loss.** `losses` is independent of the merge rules. It compares the cluster with a model of a single
 //!   Redis server (`redis`), and requires a conflict or an orphan for any lost data.
 //! - **Progress.** `progress` says which requests must be answered, and which switches must finish.

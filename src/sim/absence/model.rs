@@ -1,12 +1,13 @@
 //! An independent model of the merge rules in `docs/redis.md` and `docs/expiry.md`, for one key. It predicts what the
 //! simulated cluster must reply.
 //!
-//! A command acts as in Redis on the value that its replica shows, and leaves `Effect`s, which stand for the store's
-//! cells. That value is the merge of the effects that the replica has seen. Nothing is ever collected, and no code is
-//! shared with the store.
+//! Each command leaves `Effect`s, which stand for the store's cells. A replica's value of the key is the merge of the
+//! effects that it has seen, and a command acts on that value as it would in Redis. The model never collects
+//! tombstones, and shares no code with the store.
 //!
-//! The manual leaves the order of concurrent pushes open. The model takes it from the cluster, as `Ranks`, and checks
-//! that each push lands beyond the elements that its replica showed.
+//! The manual does not say how concurrent pushes to a list are ordered. The model therefore takes the order of the
+//! elements from the simulated cluster (`Ranks`). It only checks that a pushed element lands at the requested end of
+//! the list that its replica showed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use crate::protocol::id::Origin;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::WallTime;
 
-/// An opaque sort key for each list element.
+/// For each list element, a key that sorts the elements as the simulated cluster does.
 pub(super) type Ranks = BTreeMap<String, Vec<u8>>;
 
 /// Orders effects: by stamp, and within a transaction by position.
@@ -26,8 +27,8 @@ struct Order(Stamp, usize);
 #[derive(Clone, Debug)]
 pub(super) struct Effect {
     order: Order,
-    /// The writer knew of the key's expiries up to this time. It is 0 if the writer knew of none. See
-    /// `Change::Recreate`.
+    /// If the writer knew that the key had expired, a time at or after that expiry, and otherwise 0. A
+    /// `Change::Recreate` for an expiry up to this time does not discard the effect.
     expired_until: WallTime,
     change: Change,
 }
@@ -36,14 +37,17 @@ pub(super) struct Effect {
 enum Change {
     /// Writes or clears a part. The higher stamp wins.
     Assign(Part, Option<String>),
-    /// The sum of one writer's increments from `since` on. A `SET` or `DEL` that is ordered after `since` discards the
-    /// whole sum.
+    /// The sum of one writer's increments, of which the first had the order `since`. A `SET` or `DEL` that is ordered
+    /// after that first increment discards the whole sum.
     Count { since: Order, sum: i64 },
-    /// Removes a set member or list element. The `Order` is that of the add that the writer had seen, and a later add
-    /// survives.
+    /// Removes a set member or list element. The `Order` is that of the add that the writer had seen. If the same part
+    /// was added again later, that add survives.
     Retract(Part, Order),
-    /// Marks the first write after the key expired at this time. It discards earlier effects whose writers did not know
-    /// of that expiry. So writers that recreate the key concurrently keep each other's writes.
+    /// Marks the first write after the key expired at this time. It discards the earlier effects whose writers did not
+    /// know of that expiry, which are the key's old content.
+    ///
+    /// If nodes A and B both see the key expire and then write to it concurrently, each leaves a `Recreate`. Both knew
+    /// of the expiry, so neither discards the other's write.
     Recreate(WallTime),
 }
 
@@ -91,8 +95,9 @@ impl Request<'_> {
                 matches!(action, Action::Increment(_) | Action::Put(..) | Action::Push(..));
             match value.expiry() {
                 Some(deadline) if deadline <= self.wall => {
-                    // Content that the writer has seen expire must never reappear. `Recreate` discards only parts
-                    // with an earlier `expired_until`, so raise its time above all of them.
+                    // The key has expired, and its old content must never reappear. `Recreate` discards only parts
+                    // whose `expired_until` is below its time. That time is normally the deadline, but must be raised
+                    // if any part has an `expired_until` at or after the deadline.
                     let expiry = value
                         .0
                         .values()
@@ -104,7 +109,7 @@ impl Request<'_> {
                             .then_some(Change::Recreate(expiry)),
                     );
                 }
-                // A new key does not inherit the TTL of a key that concurrent removals have emptied.
+                // Concurrent removals have emptied the key but left its TTL. A new key must not inherit that TTL.
                 Some(_) if value.visible_type().is_none() => {
                     value = Value::default();
                     changes.extend(creates.then_some(Change::Assign(Part::Expiry, None)));
@@ -180,8 +185,8 @@ impl Request<'_> {
                     Side::Left => list.first().is_none_or(|it| rank < self.ranks.get(it)),
                     Side::Right => list.last().is_none_or(|it| rank > self.ranks.get(it)),
                 };
-                // For a misplaced element, predict a reply that no real one equals, so that the check fails with this
-                // text.
+                // If the cluster has put the element anywhere else, predict a reply that no real one equals. The check
+                // then fails, and shows this text.
                 let remark = if is_outermost { "" } else { ", with the element at that end" };
                 format!("{}{remark}", list.len() + 1)
             }
@@ -224,7 +229,8 @@ impl Request<'_> {
         if rest.is_empty() && value.expiry().is_some() {
             changes.push(Change::Assign(Part::Expiry, None));
         }
-        // Emptying a collection that hides a value of another type deletes the key.
+        // Concurrent writes may have given the key several types, of which only one is visible. Emptying that one
+        // deletes the whole key, so that the others do not appear.
         if rest.is_empty() && value.0.keys().filter_map(Part::key_type).any(|it| it != key_type) {
             changes.push(Change::Assign(Part::Whole, None));
         }
@@ -259,6 +265,7 @@ impl<'a> Value<'a> {
             }
         }
         parts.retain(|_, effect| {
+            // A sum of increments counts as written at its first increment.
             let since = effect.count().map_or(effect.order, |(since, _)| since);
             let is_cleared = matches!(effect.change, Change::Assign(_, None));
             let is_replaced = Some(since) < whole_assigned_at;
@@ -303,7 +310,7 @@ impl<'a> Value<'a> {
             self.parts(key_type).map(|(part, it)| (part.name(), it.value())).collect();
         let mut items = Vec::from_iter(items);
         match key_type {
-            // The store sorts members by length first.
+            // The store sorts a set's members by length first, and then by name.
             Type::Set => items.sort_by_key(|(name, _)| name.len()),
             Type::List => items.sort_by_cached_key(|(name, _)| ranks.get(*name)),
             Type::Sorted => items.sort_by_key(|(_, score)| score.parse::<i64>().ok()),

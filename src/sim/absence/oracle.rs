@@ -1,12 +1,17 @@
 //! Builds the `KeyHistory` of each key by observing a simulated cluster, and reports mismatches with the model of the
 //! merge rules. A mismatch is stored as a `Fault`, which means a failed check.
 //!
-//! A *call* is the part of a request that names one key. A replica's *view* of a key is the set of writes to it that
-//! the replica has seen, according to its version vector and fold record. A write's stamp and dots come from the first
-//! journal that has them, so a write is known even if its client gets no reply.
+//! A `Call` is the part of a request that names one key. A replica's `View` of a key is the set of writes to it that
+//! the replica has seen, according to its version vector and its latest fold. A *step* is one input that one simulated
+//! node handles.
 //!
-//! A replica *forgets* a delete, an expiry or a count when it collects, purges or folds it. A member is *past the
-//! backlog* once the others no longer keep such state for it.
+//! The oracle learns a write's stamp and dots from the first journal that has them, so it knows a write even if the
+//! client gets no reply.
+//!
+//! A replica *forgets* a delete, an expiry or a count when it collects the tombstone, purges the key or folds the
+//! count. A member is *past the backlog* once the others no longer keep such state for it. If a write then arrives that
+//! had to merge with the forgotten state, the model can no longer predict the key exactly, and the key only has to
+//! satisfy the weaker checks in `bounds`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -34,8 +39,8 @@ use crate::sim::records;
 use crate::sim::requests::{ClientReply, Command};
 use crate::sim::world::World;
 
-/// The margins (before, after) around an expiry time. A request that is sent within them may run on either side of the
-/// expiry, because it may be held for 5 s, and the log's clock may lag.
+/// The margins (before, after) around an expiry time. A request that is sent within them may find the key either
+/// expired or not. It may wait for 5 s before it runs, and the log's clock may lag behind the wall clock.
 pub(super) const EXPIRY_MARGINS_MS: (u64, u64) = (7_000, 1_000);
 
 /// How much of a run was compared with the model.
@@ -47,9 +52,10 @@ pub(crate) struct Coverage {
     pub(crate) keys_exact: usize,
     /// The replies that had to match the model exactly.
     pub(crate) replies_exact: usize,
-    /// The requests that had to be answered, and were.
+    /// The requests that the progress check required to be answered, and that were.
     pub(crate) answers_owed: usize,
-    /// The keys without a conflict or an orphan, which had to keep all that a single Redis server would keep.
+    /// The keys that the check for silent losses (`losses`) has compared with a single Redis server. Those are the keys
+    /// without a conflict or an orphan.
     pub(crate) keys_lossless: usize,
 }
 
@@ -59,9 +65,10 @@ pub(super) struct Oracle {
     keys: BTreeMap<String, KeyHistory>,
     /// The call on each key that may still run.
     pending: BTreeMap<String, PendingKeyCall>,
-    /// Whether a member can be past the backlog. If not, forgetting state that a member needs fails the check.
+    /// Whether this run lets a member get past the backlog. If not, a replica that forgets state which a member still
+    /// needs fails the check.
     pub(super) may_forget: bool,
-    /// The tombstones that joins have made for forgotten deletes.
+    /// The dots of the tombstones that joins have written in place of forgotten deletes; see `add_write`.
     join_tombstones: BTreeSet<Dot>,
     /// How many replies had to match the model exactly.
     replies_exact: usize,
@@ -77,28 +84,36 @@ struct PendingKeyCall {
     call: Call,
     /// The positions of the call's commands in their transaction, or `None` outside a transaction.
     positions: Option<Vec<usize>>,
-    /// The views on which the call may have run: those that any replica able to serve it has had since it was sent.
+    /// The views on which the call may have run. These are all views, from the sending of the call onwards, of the
+    /// replicas that could have served it.
     views: Vec<View>,
     has_written: bool,
 }
 
-/// A write to one key, as one step has journaled it.
+/// A new write to one key, as one step has journaled it.
+///
+/// The oracle sees the replica only after the step, which may have gone on to merge other nodes' writes. The writer had
+/// not seen those, and the two `*_merged_later` fields serve to leave them out of its view.
 #[derive(Default)]
 struct JournaledWrite {
     dots: Vec<Dot>,
-    /// The dots that the same step merged after this write. The writer had not seen them.
+    /// For a client's write: all dots that the step journaled after it, whether as cells or as additions to the version
+    /// vector.
     merged_later: VersionVector,
-    /// The dots of known cells that the same step journaled after this write, unless this write covers them.
+    /// For a delete that a join has written: only the dots that the step journaled after it as cells, except
+    /// `replaced_dots`. A join journals the peer's whole vector, so `dots_merged_later` may also have dots that the
+    /// delete had seen.
     cells_merged_later: VersionVector,
     /// The dots that the write's cells had seen, and so replace.
     covered: Seen,
     /// Whether any of its cells is not a tombstone.
     has_value: bool,
-    /// Whether it has a cell that replaces an expired key.
+    /// Whether the write found the key expired, and has a cell that replaces the expired contents. It is false if the
+    /// same step had purged the key before.
     replaces_expired: bool,
-    /// Whether it emptied the key, or found it empty.
+    /// Whether the write replaced the whole key, or created it.
     starts_empty: bool,
-    /// Whether it has an end marker: a cell that covers what the key held before it expired.
+    /// Whether the write has an *end marker*, the cell that records that the key has expired.
     marks_expiry: bool,
 }
 
@@ -111,6 +126,8 @@ impl JournaledWrite {
             Role::of(&cell.field) == Role::EndMarker || cell.seen.expired_until() > WallTime(0);
         self.replaces_expired |=
             role::covers_older_cells(&cell.field) && has_expired && !was_purged;
+        // A *filler* is a tombstone that only uses up a dot. In strong mode, a write that creates a key begins with
+        // one.
         self.starts_empty |= role::clears_held_cells(&cell.field) || role::is_filler(cell);
         self.marks_expiry |= Role::of(&cell.field) == Role::EndMarker;
         self.has_value |= cell.content.value().is_some();
@@ -157,7 +174,8 @@ impl Oracle {
     }
 
     /// Whether the documented merge rules determine the result of a request on this key now. They do not while another
-    /// request is pending, close to an expiry, or while a replica holds only some of a write's dots.
+    /// request on the key is pending, close to one of its expiry times, or while a replica has seen only some of a
+    /// write's dots.
     pub(super) fn can_predict(&self, world: &World, key: &str) -> bool {
         let (now, (before, after)) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS);
         let is_unsettled = |write: &Write| {
@@ -215,6 +233,8 @@ impl Oracle {
         {
             let Some(shard) = replica(world, node, key) else { continue };
             let view = view_of(node, shard, &self.keys[key]);
+            // In strong mode, or with shards, any replica may serve the call. Otherwise only the client's own node
+            // does.
             let client_forwards = replica(world, pending.call.client_node, key)
                 .is_some_and(|it| it.state().epoch().is_strong());
             let may_serve = view.is_strong
@@ -311,8 +331,9 @@ impl Oracle {
         let is_by_join = !write.has_value
             && ![Some(shard.config().origin), log_origin].contains(&Some(stamp.origin));
         if is_by_join && write.marks_expiry {
-            // The join has deleted a key that expired offline. The same step records the peer's whole vector and merges
-            // the writes of later epochs, so exclude those from what the delete had seen.
+            // The join has deleted a key that expired while this node was disconnected. Work out which writes that
+            // delete had seen. The replica has seen more by now, because the same step went on to merge the peer's
+            // data. So leave out the writes whose cells it journaled after the delete, and those with a greater stamp.
             let mut seen = history
                 .writes_held(|dot| holds(shard, dot) && !write.cells_merged_later.contains(dot));
             seen.retain(|index| history.writes[*index].stamp < stamp);
@@ -322,9 +343,10 @@ impl Oracle {
             self.add_to_trace(world, Some(key), line);
             return added;
         }
-        // By rule 2 of `docs/returning.md`, a join removes the cells that a forgotten delete had seen, and writes a
-        // tombstone for that. The model ignores this tombstone, so the check fails if it changes anything beyond the
-        // delete.
+        // Suppose that the cluster has deleted a cell and collected the tombstone, and a member past the backlog
+        // returns with that cell. Its join removes the cell, and writes a new tombstone for it (`docs/returning.md`).
+        // The model already has the original delete, so it ignores this tombstone. If the tombstone removes more than
+        // that delete did, the comparison with the model fails.
         let is_known = write.dots.iter().all(|dot| self.join_tombstones.contains(dot));
         if is_by_join && (is_known || self.may_forget && history.writes.iter().any(is_forgotten)) {
             self.join_tombstones.extend(write.dots);
@@ -352,8 +374,8 @@ impl Oracle {
         };
         pending.has_written = true;
         let mut seen = history.writes_held(|dot| holds(shard, dot) && !merged_later.contains(dot));
-        // `merged_later` may include dots that the node already held before this step, so the line above may have left
-        // out writes that the writer had seen. Add them back from the node's previous view.
+        // `dots_merged_later` may include dots that the node had already seen before this step, so the line above may
+        // have left out writes that the writer had seen. Add them back from the node's previous view.
         let previous_view = pending.views.iter().rfind(|it| it.node == node);
         let is_held =
             |index: &&usize| history.writes[**index].dots.iter().any(|dot| holds(shard, *dot));
@@ -371,9 +393,10 @@ impl Oracle {
             view.seen
         );
         let added = history.add(call, view, stamp, dots);
-        // A node that was restored from an old copy of its data directory is a member, but no backlog is kept for that
-        // copy. So the writer is past the backlog if another replica has collected dots that the writer lacks, or has a
-        // later fold.
+        // The roster does not always show that a writer is past the backlog. A node that was restored from an old copy
+        // of its data directory is still a member, but may lack writes whose tombstones the others have already
+        // collected. So compare the replicas instead: the writer is past the backlog if another replica has collected
+        // up to dots that the writer lacks, or has a later fold.
         let has_left_writer_behind = |(_, other): (_, &Shard)| {
             !shard.state().context().covers(other.horizon())
                 || other.vector().fold_order() > shard.vector().fold_order()
@@ -439,7 +462,8 @@ impl Oracle {
         let write_index = history.latest_client_write().filter(|_| pending.has_written);
         match write_index.map(|index| history.writes[index].view.node) {
             Some(writer) => {
-                // Servers take part in every mode switch.
+                // The nodes below `SERVERS` stay in the office, unlike the laptops, and so take part in every mode
+                // switch.
                 let is_never_late = writer < SERVERS;
                 history.acknowledge(replies, is_never_late)
             }
@@ -587,8 +611,13 @@ pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Content
     })
 }
 
-/// Sets `has_forgotten_state` if the replica still lacks a write, but has forgotten a delete, an expiry or a count that
-/// this write has to merge with. Also marks the missing writes whose writers are past the backlog.
+/// Sets the history's `has_forgotten_state` if this replica still lacks a write to the key, but has already forgotten a
+/// delete, an expiry or a count that this write has to merge with.
+///
+/// For example, a laptop sets `k` while it is away, and a server deletes `k` and later collects the tombstone. When the
+/// laptop returns, its write can no longer be compared with the delete.
+///
+/// Also sets `is_past_backlog` on each missing write for whose writer the replica no longer keeps tombstones.
 fn observe_forgetting(history: &mut KeyHistory, key: &str, shard: &Shard, wall: WallTime) {
     let seen = history.writes_held(|dot| holds(shard, dot));
     for missing_index in (0..history.writes.len()).filter(|index| !seen.contains(index)) {
@@ -627,7 +656,7 @@ fn replicas<'a>(world: &'a World, key: &'a str) -> impl Iterator<Item = (usize, 
     (0..world.nodes.len()).filter_map(|node| Some((node, replica(world, node, key)?)))
 }
 
-/// Whether the replica has seen `dot`, by its version vector or its fold record. The cell itself may be gone.
+/// Whether the replica has seen `dot`, according to its version vector or its latest fold. The cell itself may be gone.
 fn holds(shard: &Shard, dot: Dot) -> bool {
     shard.state().context().contains(dot)
 }

@@ -1,9 +1,14 @@
 //! The liveness check: which requests must get a real answer, and which mode switches must finish.
 //!
-//! A request is *owed* an answer if its node is in the office (the servers' side of the network) and has links to a
-//! majority of its shard, and both stay there. A refusal (other than for needing strong mode), an unknown outcome or a
-//! long silence then fails the check. The check uses the simulator's own view of places and links. From the nodes it
-//! takes only the mode, the voters and the holders of each shard, never their opinion of which peers are up.
+//! Each simulated node is at a numbered *place*, and reaches only the nodes at the same place. The servers stay at the
+//! place called the *office*, while laptops leave and return. The parameter `places` gives each node's place.
+//!
+//! A request is *owed* an answer if its node is in the office and has links to a majority of the request's shard there,
+//! for as long as the node and a majority stay. The check fails if such a request is refused, has an unknown outcome or
+//! waits too long. A refusal because the command needs strong mode counts as an answer.
+//!
+//! The check uses the simulator's own view of places and links. From the nodes it takes only the mode, the voters and
+//! which nodes serve each shard, never their opinion of which peers are up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,8 +31,9 @@ const OPENING_ROUND_TRIPS: u32 = 5;
 /// The liveness checker.
 #[derive(Default)]
 pub(super) struct Progress {
+    /// The requests that are owed an answer and still wait for it.
     owed: BTreeMap<Token, OwedRequest>,
-    /// The time from which a link is usable, by node, peer and connection.
+    /// The time from which a link is usable, by node, peer and the number of their connection.
     usable_at: BTreeMap<(usize, usize, u32), Time>,
     /// The time by which all nodes have detected the loss of the last node that left or stopped.
     loss_detected_at: Time,
@@ -39,8 +45,8 @@ struct OwedRequest {
     node: usize,
     key: String,
     sent_at: Time,
-    /// Whether the request may be routed without a ticket. It then cannot be sent again, so the loss of its replica
-    /// leaves the outcome unknown.
+    /// Whether the request's node may route it to a replica without a ticket. It cannot be sent again then, because it
+    /// might be applied twice. So its outcome is unknown if that replica is lost.
     lacks_ticket: bool,
 }
 
@@ -68,8 +74,8 @@ impl Progress {
         let is_linked =
             |other: usize| places[other] == OFFICE && (other == node || is_usable(other));
         if is_linked(node) && has_majority(world, world.shard_of(key), is_linked) {
-            // A routed write has a ticket only in strong mode. A returning node may have missed a switch, so ask node
-            // 0, a server, too.
+            // A routed write has a ticket only in strong mode. A returning laptop may have missed a switch, and believe
+            // in a mode that has ended. So also check the mode at node 0, which is a server and never leaves.
             let is_strong =
                 [node, 0].iter().all(|it| world.settled_mode(*it) == Some(Mode::Strong));
             let lacks_ticket = world.setup.layout.is_some() && !is_strong;
@@ -130,15 +136,15 @@ impl OwedRequest {
     }
 }
 
-/// Whether the office has a majority of every shard.
+/// Whether a mode switch must be able to finish, because the office has a majority of every shard.
 pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
     let mut shards = world.replicas().map(|(_, id, _)| id).chain([CONTROL]);
     shards.all(|id| has_majority(world, id, |node| places[node] == OFFICE))
 }
 
-/// Whether the present nodes are a majority of a shard's holders, and in strong mode of its voters. Nodes may disagree
-/// on these sets, so this must hold for the sets that each present node has. During a voter change, the former voters
-/// still decide the slots up to the change, so they need a majority too.
+/// Whether the present nodes are a majority of the nodes that serve a shard, and in strong mode also of its voters.
+/// Nodes may disagree on these sets, so this checks the sets as each present node knows them. During a change of
+/// voters, the former voters still decide the slots up to the change, so a majority of them must be present too.
 fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> bool) -> bool {
     let is_majority_present = |members: Vec<NodeId>| {
         members.is_empty()

@@ -1,13 +1,18 @@
-//! Generates random histories: the scenarios `laptops` and `laptops-losses` of `quorumor simulate`. In a history,
-//! clients send commands while *laptops* leave the *servers* in the *office* and return, nodes restart, and the mode is
-//! switched.
+//! Generates the scenarios `laptops` and `laptops-losses` of `quorumor simulate`.
 //!
-//! Odd seeds have default settings and switch the mode while laptops are away. Even seeds vary the clock, the backlog
-//! and the size of a delta's chunks, and retire absent members within seconds. A third of them switch the mode, and
-//! those without shards restore old data directories. One seed in 4 has shards, and one in 16 runs at the previous
-//! release's wire level.
+//! The cluster (`Lan`) has 3 *servers* and some *laptops*. Each node is at a numbered location, its `place`, and
+//! reaches only the nodes at the same one. The servers stay in the `OFFICE`, while the laptops go to other locations
+//! and return. A *history* is one run, in which clients send random commands, laptops come and go, nodes restart and
+//! the mode is switched.
 //!
-//! `tests/sweeps/returns.rs` pins rare seeds of both scenarios, so the sequence of random draws must not change.
+//! The seed also selects the settings:
+//! - Odd seeds use the default backlog and timers, and switch the mode while laptops are away.
+//! - Even seeds vary the clock, the backlog's size and the size of a delta's chunks, and retire absent members within
+//!   seconds. About a third of them switch the mode. Those without shards also restore old data directories.
+//! - About one seed in 4 has shards, and one in 16 runs at the previous release's wire level.
+//!
+//! `tests/sweeps/returns.rs` runs particular seeds that reach rare cases. They would no longer reach them if the
+//! sequence of random draws changed, so it must stay as it is.
 
 use std::time::Duration;
 
@@ -29,18 +34,20 @@ use crate::sim::trial::Verdict;
 
 pub(crate) const SCENARIOS: [Scenario; 2] = [Scenario::Merges, Scenario::Losses];
 
-/// The number of random actions in a history.
+/// The number of steps in a history. A step is one random action, such as some requests, a restart or a wait.
 const STEPS: usize = 50;
 
-/// In `Scenario::Losses`, keys get new names after this many steps, because one conflict exempts a key from the loss
-/// check permanently.
+/// In `Scenario::Losses`, clients move on to new keys after this many steps. A key that has had one conflict is never
+/// checked for lost data again, so with fixed names there would soon be nothing left to check.
 const STEPS_PER_KEY_SUFFIX: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scenario {
-    /// The commands that the model of the merge rules knows.
+    /// Only commands that the model of the merge rules (`model`) supports, so that it can predict every reply.
     Merges,
-    /// Also `SET NX` and `EX`, `RENAME`, flushes, a second database, the default durability and switches by flag.
+    /// Also `SET NX` and `EX`, `RENAME`, flushes, a second database, the default durability, and switches by restarts
+    /// with another `--consistency`. The model of the merge rules is not used; `losses` checks that no data is lost
+    /// silently.
     Losses,
 }
 
@@ -64,8 +71,8 @@ impl Scenario {
     }
 }
 
-/// Runs one history, and appends its trace to `story` if given. `nodes` counts the 3 servers and the laptops, of which
-/// there is always at least one.
+/// Runs one history, and appends its trace to `story` if given. `nodes` is the number of servers and laptops together.
+/// There is always at least one laptop.
 pub(crate) fn run(
     scenario: Scenario,
     seed: u64,
@@ -127,7 +134,8 @@ struct Driver {
     rng: fastrand::Rng,
     nodes: usize,
     switches_mode: bool,
-    /// Whether laptops retire the servers. With `--consistency strong`, they can then start a second strong cluster.
+    /// Whether a laptop that is away may retire the servers. With `--consistency strong`, the laptops can then start a
+    /// second strong cluster, which never merges with the first.
     may_split: bool,
     /// Whether backups and copies of data directories are restored.
     may_restore: bool,
@@ -162,7 +170,7 @@ impl Driver {
         self.lan.rejoin_and_check();
     }
 
-    /// Performs one random action. The size of a range is the action's weight.
+    /// Performs one random action. The more numbers an arm of the `match` has, the more likely its action is.
     fn step(&mut self) {
         let (node, laptop) = (self.rng.usize(..self.nodes), self.rng.usize(SERVERS..self.nodes));
         let place = self.lan.places[laptop];
@@ -175,7 +183,8 @@ impl Driver {
                 let together = (SERVERS..self.nodes).filter(|it| self.lan.places[*it] == place);
                 let laptops = if self.rng.bool() { together.collect() } else { vec![laptop] };
                 self.come_back(&laptops);
-                // Sometimes interrupt the merge: the laptop leaves again, or a node restarts.
+                // The returning laptop is now merging its data with the office's. Sometimes interrupt that: the laptop
+                // leaves again, or a node restarts.
                 match self.rng.u8(..6) {
                     0 | 1 => self.lan.move_to(&[laptop], place),
                     2 => self.lan.restart(laptop),
@@ -191,7 +200,8 @@ impl Driver {
                 self.lan.advance(2 * SECOND);
                 self.lan.retire_others(laptop);
             }
-            // The node after the laptops is the spare machine, which can be started from a backup once.
+            // Take a backup, or start a new node from the one taken earlier. That node is the spare machine, whose
+            // number follows the laptops'. It can be started only once.
             38 if self.may_restore
                 && !self.switches_mode
                 && self.lan.world.host(self.nodes).is_none() =>
@@ -214,14 +224,16 @@ impl Driver {
         self.lan.switch(if self.lan.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong });
     }
 
-    /// Moves all laptops to one place and writes there, so that each also holds the others' offline writes.
+    /// Moves all laptops to one location outside the office, and writes at each. Each laptop then also has the others'
+    /// offline writes.
     fn leave_together(&mut self) {
         self.lan.move_to(&Vec::from_iter(SERVERS..self.nodes), HOME);
         self.lan.advance(2 * SECOND);
         (SERVERS..self.nodes).for_each(|laptop| self.send_requests(laptop, 8));
     }
 
-    /// Moves laptops to the office while clients on both sides send requests. Stops at a random point of the merge.
+    /// Moves laptops to the office, and sends requests to them and to other nodes while they merge their data. Returns
+    /// after a random time, when the merge may still be running.
     fn come_back(&mut self, laptops: &[usize]) {
         self.lan.move_to(laptops, OFFICE);
         self.lan.await_link(laptops[0]);
@@ -233,8 +245,9 @@ impl Driver {
         }
     }
 
-    /// Copies a laptop's data directory, or restores the copy once the other nodes hold all writes that it lacks. If
-    /// there are orphans, it does neither and drops the copy.
+    /// The first call copies `laptop`'s data directory. The next call rolls that same laptop back to the copy. It lets
+    /// the cluster converge before that, so that the other nodes have all writes that the copy lacks. If any node has
+    /// orphans, it does neither, and drops the copy.
     fn copy_or_roll_back(&mut self, laptop: usize) {
         if self.copied_laptop.is_some() {
             self.lan.rejoin_and_check();
@@ -246,7 +259,8 @@ impl Driver {
                 self.copied_laptop = Some(laptop);
             }
             Some(laptop) => {
-                // No backlog is kept for a copy, so the others may have dropped state that the restored node needs.
+                // The other nodes keep no backlog for the old copy. They may have dropped tombstones that it lacks, so
+                // tell the oracle to allow that.
                 self.lan.oracle.may_forget = true;
                 // Shut down, replace the disk by the copy, and start.
                 [Act::End, Act::BringBack, Act::Restart]
@@ -278,8 +292,9 @@ impl Driver {
             let key = format!("{}{{{tag}}}", FAMILIES[family].name);
             let may_pop = count == 1;
             let line = self.draw_command(&FAMILIES[family], &key, may_pop);
-            // The model learns a list element's position from its cell. An element that its own transaction removes
-            // leaves no cell, so such transactions are avoided.
+            // The checker learns a list element's position from the element's cell. If a transaction pushes an element
+            // and then removes it, no such cell is written. So leave out a `SET` or `DEL` that follows a push. For the
+            // same reason, `may_pop` is false in a transaction.
             let has_pushed = lines.iter().any(|it| matches!(Action::parse(it).1, Action::Push(..)));
             let (key, action) = Action::parse(&line);
             let removes_pushed = has_pushed && matches!(action, Action::Set(_) | Action::Delete);
@@ -301,7 +316,7 @@ impl Driver {
         if self.rng.u8(..100) == 0 {
             return self.flush(node, database);
         }
-        // One request in four uses the previous key names.
+        // One request in four goes to the keys with the previous suffix.
         let key_suffix = self.key_suffix.saturating_sub(usize::from(self.rng.u8(..4) == 0));
         let name = |family: &KeyFamily| format!("{}{{{key_suffix}}}", family.name);
         let (mut lines, family) = (Vec::new(), &FAMILIES[self.rng.usize(..FAMILIES.len())]);
@@ -331,8 +346,8 @@ impl Driver {
             ["FLUSHDB", "FLUSHDB", "FLUSHALL"][self.rng.usize(..3)],
             ["SYNC", "ASYNC"][self.rng.usize(..2)],
         );
-        // A flush runs in the background, beside other requests, only if it has many keys to delete. So create enough
-        // keys first.
+        // An `ASYNC` flush runs in the background, while other requests are served, only if it has more than
+        // `AT_ONCE_MAX` keys to delete. So create that many first.
         if sync_option == "ASYNC" && self.lan.mode == Mode::Strong && database == Database::DEFAULT
         {
             let pairs = (0..=AT_ONCE_MAX).map(|it| format!(" many{it}{{0}} 1"));

@@ -5,6 +5,7 @@
 use super::{Coverage, Scenario, run};
 use crate::sim::story::Story;
 
+/// The cluster's replies and keys must match a reference model of the merge rules.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn random_histories_match_the_model() {
@@ -20,8 +21,8 @@ fn random_histories_match_the_model() {
             );
             failed.push(seed);
         } else if seed % 2 == 1 {
-            // Odd seeds always switch the mode. They never fill their backlog, so every key must have been compared
-            // exactly.
+            // Odd seeds always switch the mode. They never fill their backlog, so the model must have checked the exact
+            // value of every key. `answers_owed` counts the requests that had to be answered, and were.
             assert!(coverage.answers_owed > 0, "seed {seed}: {coverage}");
             assert!(result.switches > 0, "seed {seed} has no switch");
             assert!(
@@ -34,6 +35,8 @@ fn random_histories_match_the_model() {
     assert!(failed.is_empty(), "the seeds {failed:?} fail");
 }
 
+/// A key must keep all that a single Redis server would keep, unless a conflict or an orphan reports the loss.
+/// `keys_lossless` counts the keys without such a report.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn random_histories_lose_nothing_silently() {
@@ -44,8 +47,9 @@ fn random_histories_lose_nothing_silently() {
     }
 }
 
-/// In these seeds a laptop retires the servers, and both sides restart with `--consistency strong`. The two clusters
-/// then meet.
+/// In these seeds a roaming member (a laptop) retires the members that stay in the office (the servers). Both sides
+/// then restart with `--consistency strong`, and so form two separate strong clusters. They must report that when they
+/// meet again.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn random_histories_report_a_split_cluster() {

@@ -1,5 +1,7 @@
-//! Tests that a conflict is recorded exactly when a write is no longer visible to a read of the whole key. In most
-//! tests a *laptop* leaves the other members (the *office*), both sides write the same key, and the laptop returns.
+//! Tests that a conflict is recorded exactly when a write is no longer visible to a read of the whole key.
+//!
+//! A `Lan` is a simulated cluster of servers, which stay in the *office*, and two *laptops*. In most tests one laptop
+//! leaves, which partitions the cluster. Both sides write the same key, and the laptop returns.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +46,8 @@ fn layouts() -> [Option<Layout>; 2] {
 }
 
 impl Lan {
-    /// Sends commands, inserting `key` as the first argument of each.
+    /// Sends commands to `node`, inserting `key` as the first argument of each. The LAN's reference model does not see
+    /// them.
     pub(super) fn write(&mut self, node: usize, key: &str, commands: &[&str]) {
         for command in commands.iter().filter(|it| !it.is_empty()) {
             let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
@@ -58,7 +61,8 @@ impl Lan {
         read_contents(shard, key, self.wall())
     }
 
-    /// Returns each key's conflict records, as the commands' names: "winner > loser".
+    /// Returns each key's conflict records. A record is given as the lowercase names of its two commands, "winner >
+    /// loser". If several nodes have recorded the same lost write, it is listed once.
     fn conflict_records_by_key(&self) -> BTreeMap<String, Vec<String>> {
         // `Told` is a decoded cell, and its `change` names the command that writes such a cell.
         let name = |side: &Side| Told::of(&side.field, &side.content).change;
@@ -114,6 +118,7 @@ fn assert_records_match_lost_writes(layout: Option<Layout>, node_with_higher_sta
     for (number, (before, _)) in cases.iter().enumerate() {
         lan.write(number % NODES, &key(number), &[before]);
     }
+    // The restarts finish two origins, and `LONG_WAIT` gives a fold time to drop them.
     [0, LAPTOP].into_iter().for_each(|node| lan.restart(node));
     lan.advance(LONG_WAIT);
     lan.leave(&[LAPTOP]);
@@ -167,12 +172,13 @@ fn lost_writes_have_records_for_either_stamp_order_and_with_shards() {
     }
 }
 
-/// Both sides run the same commands, as if one program had run on each. Only the keys `edited` and `hidden` get
+/// Both sides run equivalent commands, as if one program had run on each. Only the keys `edited` and `hidden` get
 /// different contents, so only they may have a record.
 #[test]
 fn equal_writes_on_both_sides_have_no_conflict_record() {
     let fields = String::from_iter((0..12).map(|it| format!(" f{it} v")));
     let [hash, other] = ["v", "edited"].map(|last| format!("HSET{fields} last {last}"));
+    // Each row has a key, the laptop's commands and the office's.
     let rows: [(&str, &[&str], &[&str]); 6] = [
         ("session", &["SET v EX 9000"], &["SET v EX 8000"]),
         ("string", &["DEL", "SET v"], &["DEL", "SET v"]),

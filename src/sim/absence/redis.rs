@@ -2,11 +2,13 @@
 //! stamps or replicas. `losses` compares the simulated cluster with it.
 //!
 //! A command does what its reply said: a pop removes the element that it returned, and a `DEL` that found nothing
-//! removes nothing. Where no reply shows what happened, a key has several possible [`Value`]s:
+//! removes nothing. Sometimes the reply does not show what happened. The model then keeps several possible `Value`s for
+//! the key:
 //! - A flush does not say which keys it found.
-//! - A removal does not say whether it emptied its key, which clears the TTL.
+//! - The removal of an item does not say whether it emptied the key, which clears the TTL.
 //! - A crash may have lost a write that was not synced.
-//! - A delete may have had no effect on a concurrent write, if a replica dropped it because the backlog was full.
+//! - A `DEL` or `PERSIST` may have been forgotten. Once the backlog for an absent member is full, the replicas drop
+//!   tombstones, so a concurrent write of that member can survive the delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -24,14 +26,15 @@ pub(super) struct Value {
     items: BTreeMap<String, String>,
     /// The expiry time, in milliseconds of wall time.
     expiry: Option<u64>,
-    /// The expired items, as a read shows them. An expired string is the empty item.
+    /// The items that the key had when it expired, in the text form that a read shows. They must not reappear. For a
+    /// string, whatever its value was, the text is empty.
     expired: BTreeSet<(Type, String)>,
 }
 
 /// A command that a client has sent.
 #[derive(Clone, Debug)]
 pub(super) struct SentCommand {
-    /// The names under which replicas keep the command's keys. A flush has none.
+    /// The command's keys, as `stored_name` gives them. A flush has none.
     pub(super) keys: Vec<String>,
     database: Database,
     arguments: Vec<String>,
@@ -66,7 +69,7 @@ impl SentCommand {
         }
     }
 
-    /// Whether the command is `DEL` or `PERSIST`.
+    /// Whether the command deletes a key or its TTL: `DEL` or `PERSIST`.
     pub(super) fn deletes(&self) -> bool {
         matches!(&*self.arguments[0], "DEL" | "PERSIST")
     }
@@ -91,13 +94,14 @@ impl SentCommand {
     }
 }
 
-/// The name under which replicas keep a key.
+/// Returns the name under which replicas store the key `name` of `database`.
 pub(super) fn stored_name(database: Database, name: &str) -> String {
     String::from_utf8_lossy(&database.stored(name.as_bytes())).into_owned()
 }
 
 impl Redis {
-    /// Runs a command that got this reply. Unless it `is_certain`, it may also have had no effect.
+    /// Runs a command that got this reply. If `is_certain` is false, the command may have been lost, so the previous
+    /// values stay possible too.
     pub(super) fn run(&mut self, command: &SentCommand, reply: &Answer, is_certain: bool) {
         if matches!(reply, Answer::Refused(_) | Answer::Nil) {
             return;
@@ -131,7 +135,8 @@ impl Redis {
 }
 
 impl Value {
-    /// Returns an item that should exist at `wall` but is missing from `shown`.
+    /// Returns an item that the model has at `wall`, but that is missing from `shown`, the contents that a replica
+    /// shows.
     pub(super) fn missing_item(&self, shown: &Contents, wall: WallTime) -> Option<String> {
         let value = self.as_of(wall);
         let is_shown = |item: &String| match value.key_type {
@@ -142,11 +147,11 @@ impl Value {
         value.item_texts().find(|item| !is_shown(item))
     }
 
-    /// Returns an item of `shown` that should have expired by `wall`.
+    /// Returns an item that a replica shows (`shown`), although in the model it has expired by `wall`.
     pub(super) fn expired_item(&self, shown: &Contents, wall: WallTime) -> Option<String> {
         let (value, key_type) = (self.as_of(wall), shown.key_type?);
-        // Increments cannot be identified, so once a string has expired, any unexpected value of it may be expired
-        // content.
+        // An expired string cannot be recognized by its value: if a counter of 100 expires and is then incremented by
+        // 5, its return shows as 105. So once a string has expired, any value other than the model's counts as expired.
         let name =
             |item: &str| if key_type == Type::String { String::new() } else { item.to_owned() };
         let has_expired = |item: &&str| {
@@ -242,7 +247,8 @@ impl Value {
     }
 }
 
-/// Whether `count` is greater than `other`, and so includes it: histories use only positive increments.
+/// Whether both are numbers, and `count` is greater than `other`. The tests use only positive increments, so a greater
+/// count is no sign of a lost one.
 fn is_greater_count(count: &str, other: &str) -> bool {
     matches!((count.parse::<i64>(), other.parse::<i64>()), (Ok(count), Ok(other)) if count > other)
 }

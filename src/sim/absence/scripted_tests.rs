@@ -1,10 +1,14 @@
-//! Scripted histories of members (*laptops*) that leave the others (the *servers*, in the *office*) and return.
-//! `Lan::rejoin_and_check` compares every replica with the model of the merge rules, and each test also asserts its
-//! expected values.
+//! Scripted tests of members that go offline, write, and return. Nodes 0 to 2 are *servers*, which stay in the
+//! *office*. The others are *laptops*, which also move to other places, such as `HOME`. Only nodes at the same place
+//! reach each other.
 //!
-//! Nodes 0 to 2 are the servers. `LONG_WAIT` (25 s) is long enough to retire a laptop, and `PURGE_WAIT` (100 s) for an
-//! expired key to become purgeable. With a backlog of 0 the servers keep neither tombstones nor expired keys for a
-//! retired laptop, so its return needs a join. Expiry times are in milliseconds since the start of the run.
+//! `Lan::rejoin_and_check` brings all nodes to the office, waits until they converge, and compares every replica with a
+//! model of the merge rules. Each test also asserts its expected values.
+//!
+//! `LONG_WAIT` (25 s) is long enough to retire a laptop, and `PURGE_WAIT` (100 s) for an expired key to become
+//! purgeable. `Conditions::backlog` is `None` for the default, or `Some(0)`. With a backlog of 0 the servers keep
+//! neither tombstones nor expired keys for a retired laptop, so its return needs a join. Expiry times are in
+//! milliseconds since the start of the run.
 
 use std::time::Duration;
 
@@ -89,7 +93,8 @@ impl Lan {
         self.advance(3 * SECOND);
     }
 
-    /// Waits, restarts a server so that there is a finished origin to fold, and waits again.
+    /// Gives the nodes time to retire absent members and to fold. The restart in between ends a server's origin, so
+    /// that there is one to fold.
     pub(super) fn advance_until_fold(&mut self) {
         self.advance(LONG_WAIT);
         self.restart(1);
@@ -113,8 +118,9 @@ impl Lan {
     }
 }
 
-/// The laptop misses a delete. It then returns 20 times, for 0 to 570 ms, and restarts after each visit. It must never
-/// lose `k39`, which it keeps incrementing.
+/// The laptop misses a delete. It then returns to the office 20 times, for 0 to 570 ms, so that its catch-up is
+/// interrupted at different stages. After each visit it restarts and increments `k39`, whose value it must never have
+/// lost.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_interrupted_return_leaves_the_store_complete() {
@@ -171,7 +177,8 @@ fn an_offline_write_keeps_its_stamp() {
         lan.run_all(0, &["DEL deleted"]);
         lan.advance_until_fold();
         lan.rejoin_and_check();
-        // With a backlog of 0 the delete's tombstone is collected, and the laptop's write survives it.
+        // With a backlog of 0 the servers have collected the delete's tombstone, so nothing is left to beat the
+        // laptop's write.
         let deleted = if conditions.backlog.is_none() { "nil" } else { "day1" };
         lan.assert_values(&[("deleted", deleted), ("edited", "day2")]);
         assert!(lan.sum_over_replicas(|it| it.counters().conflicts) > 0);
@@ -196,7 +203,9 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
         lan.advance_until_fold();
         lan.advance(PURGE_WAIT);
         lan.rejoin_and_check();
-        // With a backlog of 0 the servers purge the expired keys, and a purged expiry counts as a delete.
+        // With the default backlog, the laptop's writes merge with the old cells: `hash` still has its TTL and is gone,
+        // while `kept` has lost its TTL and stays. With a backlog of 0 the servers have purged both keys, which counts
+        // as deleting their old cells. Only the laptop's new field of `hash` is left.
         let (hash, kept) = if conditions.backlog.is_none() { ("nil", "1") } else { ("b=2", "nil") };
         lan.assert_values(&[("n", "5"), ("hash", hash), ("kept", kept)]);
     }
@@ -223,8 +232,8 @@ fn an_increment_never_brings_back_a_deleted_count() {
             "{} in {conditions:?}",
             lan.value_and_expiry("n")
         );
-        // Hybrid stamps do not always show that a count began offline. With a backlog of 0 the count then becomes an
-        // orphan, so skip that case.
+        // With a backlog of 0, the laptop must tell from the stamps that it created `new` offline. Hybrid stamps do not
+        // always show that, and the count then becomes an orphan. Skip that case.
         if conditions.clock == Clock::Lamport || conditions.backlog.is_none() {
             assert_eq!(lan.value_and_expiry("new"), "2", "{conditions:?}");
         }
@@ -257,6 +266,7 @@ fn offline_increments_of_twelve_laptops_add_up() {
     (0..15).for_each(|node| lan.run_all(node, &["INCRBY n 1"]));
     lan.rejoin_and_check();
     for laptop in LAPTOP..15 {
+        // Each laptop goes to a place of its own.
         lan.move_to(&[laptop], laptop as u8);
         lan.act(Act::Retire { node: 0, member: laptop });
         lan.run_all(laptop, &["INCRBY n 100"]);
@@ -279,7 +289,7 @@ fn deletes_persist_when_both_sides_retire_each_other() {
         lan.retire_others(0);
         lan.retire_others(LAPTOP);
         (0..20).for_each(|key| lan.run_all(deleter, &[&format!("DEL k{key}")]));
-        // The other side deletes a key too.
+        // The other side deletes a key too. `deleter` is 0 or `LAPTOP`, so `LAPTOP - deleter` is the other of the two.
         lan.run_all(LAPTOP - deleter, &["SET other 1", "DEL other"]);
         lan.advance_until_fold();
         lan.rejoin_and_check();
@@ -359,8 +369,8 @@ fn deletes_that_missed_a_switch_remove_keys_of_every_type() {
     }
 }
 
-/// The spare starts from a backup that is older than a delete and a fold. It must not bring back the deleted key, or
-/// count the first increment twice.
+/// A new node, the spare, starts from a backup that is older than a delete and a fold. It must not bring back the
+/// deleted key, or count the first increment twice.
 #[test]
 fn a_backup_seeds_a_member_after_a_fold() {
     let mut lan = Lan::new(short_timers());
@@ -377,8 +387,8 @@ fn a_backup_seeds_a_member_after_a_fold() {
     assert_eq!((lan.run(5, "GET n"), lan.run(5, "GET gone")), ("2".to_owned(), "nil".to_owned()));
 }
 
-/// The laptop's hash has the higher stamp, and hides the servers' counter. A fold merges the counts, which must stay
-/// hidden.
+/// The servers make `k` a counter, while the laptop makes it a hash. The hash has the higher stamp, and so hides the
+/// counter. A later fold merges the counts into one cell, which must stay hidden too.
 #[test]
 fn a_fold_does_not_uncover_a_hidden_counter() {
     let mut lan = Lan::new(short_timers());

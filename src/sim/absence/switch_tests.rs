@@ -3,7 +3,7 @@
 //!
 //! Node 0 is a server. `rejoin_and_check` brings all laptops back and compares every replica with the model of the
 //! merge rules. `assert_values` also asserts that no orphan is left. Expiry times are in milliseconds since the start
-//! of the run, and 900000 is beyond the end of every test.
+//! of the run, and 900000 is beyond the end of every test. Commands that are joined by `;` form a transaction.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::SwitchOrder;
 
-/// With chunks of 300 bytes, this many elements take over a dozen messages.
+/// How many jobs a laptop pushes. `cluster` limits chunks to 300 bytes, so these take over a dozen messages.
 const JOBS: usize = 60;
 
 /// Defines two tests for each function: without shards and with them.
@@ -55,7 +55,8 @@ in_both_layouts!(
     a_transaction_that_empties_a_key_removes_its_ttl,
 );
 
-/// Without shards, the laptop begins a second strong cluster. With them, the control shard's majority prevents that.
+/// The servers switch to strong mode, while the absent laptop retires them and switches too. Without shards, the laptop
+/// begins a second strong cluster. With them it cannot, because it has no majority in the control shard.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_laptop_retires_the_servers_and_both_sides_switch() {

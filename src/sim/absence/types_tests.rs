@@ -1,7 +1,7 @@
 //! Tests of keys that change their type during a partition: every lost value must have a conflict record.
 //!
-//! The cluster is partitioned into two or three *sides*. The check uses no merge rule. A write is lost if it was
-//! visible on its side before the partition healed, and is not visible afterwards.
+//! The cluster is partitioned into two or three *sides*. The check does not model the merge rules, and only compares
+//! reads: a write is lost if it was visible on its side before the partition healed, and is not visible afterwards.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,10 @@ const ROUNDS: usize = 6;
 /// The side of a write that was made before the partition.
 const BEFORE_PARTITION: usize = usize::MAX;
 
-/// The commands, without their key. `#` is a number below 1,000 that is unique to the write, and `%` is a unique power
-/// of two. So for a counter, `value / 1000` is a bit mask of its increments, and `value % 1000` identifies its `SET`.
+/// The commands, without their key. Each write gets a number n that is unique within its key. `#` is replaced by n, and
+/// `%` by 2ⁿ, so a value shows which writes it comes from. For example, a counter of 40,002 is write 2 (`SET 2`) plus
+/// writes 3 (`INCRBY 8000`) and 5 (`INCRBY 32000`): `value % 1000` identifies the `SET`, and `value / 1000` is a bit
+/// mask of the increments.
 const COMMANDS: [&str; 13] = [
     "SET v#",
     "SET #",
@@ -73,6 +75,7 @@ impl Write {
             }
             // The later delete has had the same effect.
             (Action::Delete, Action::Delete) => true,
+            // A later write on the same side has already undone the delete.
             (Action::Delete, _) => self.side == earlier.side,
             _ => false,
         };
@@ -128,6 +131,8 @@ fn run(seed: u64) -> (usize, Vec<String>) {
         (0..rng.u8(..3))
             .for_each(|_| write_at_random(&mut lan, &mut rng, (BEFORE_PARTITION, 0), key, writes));
     }
+    // The two laptops, whose numbers follow those of the servers, lose their links to the servers. With three sides,
+    // they also lose the link to each other.
     lan.leave(&[SERVERS, SERVERS + 1]);
     let mut sides = vec![0..SERVERS, SERVERS..SERVERS + 2];
     if has_three_sides {

@@ -1,13 +1,17 @@
-//! Checks that an acknowledged write is lost only to a greater stamp, or with the last node that held it.
+//! Checks that an acknowledged write survives, unless a write with a greater stamp replaces it or it is lost with the
+//! last node that had it.
 //!
-//! A write that only one node held, and not on its disk, is lost when that node crashes. To allow exactly this loss,
-//! the checker keeps a *minimum stamp* for each key: the lowest that a read may return at the end. An acknowledgement
-//! raises the minimum to the write's stamp. A crash resets it to the greatest stamp that has reached a running node or
-//! a disk, according to the `Oracle` (the reference model) rather than the nodes' own state. A write that was only in
-//! flight at that time may or may not arrive.
+//! A write is legitimately lost if it is only in one node's memory when that node crashes. To allow exactly this loss,
+//! the checker keeps a *minimum stamp* for each key: the lowest that a read may return at the end.
 //!
-//! A key may also end below its minimum if the tombstone of a delete was collected. The key is then absent, or has a
-//! value that the delete had not seen and that a node brought when it joined later.
+//! An acknowledgement raises the minimum to the write's stamp. A crash resets it to the greatest stamp that has reached
+//! a running node or a disk. For example, node A acknowledges stamp 9 and crashes before it has synced or sent that
+//! write. If the other nodes have stamp 7, the minimum becomes 7. A write that was only in flight at the crash may or
+//! may not arrive. What each node has is taken from the `Oracle`, the reference model, rather than from the nodes' own
+//! state.
+//!
+//! A key may also end below its minimum if it was deleted and the tombstone was collected. The key is then absent. Or
+//! it has an older value that the delete had not seen, and that a node brought when it joined later.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +20,7 @@ use super::oracle::{Oracle, OracleWrite};
 use crate::protocol::stamp::Stamp;
 use crate::sim::world::World;
 
-/// The checker `acknowledged`. Keys are identified by the oracle's numbers.
+/// The checker that reports faults under the name `acknowledged`. Keys are identified by their numbers in the oracle.
 #[derive(Debug, Default)]
 pub(super) struct DurabilityChecker {
     /// The lowest stamp that each key may have at the end.
@@ -45,6 +49,7 @@ impl DurabilityChecker {
             if let Some(surviving) = shown.map(|(write, _)| write.stamp).max() {
                 self.stamps_min.insert(*key, surviving);
             }
+            // Count the writes that the old minimum required and the new one no longer does.
             let surviving = self.stamps_min.get(key);
             let is_lost = |write: &&OracleWrite| {
                 write.stamp <= *stamp_min

@@ -1,10 +1,10 @@
 //! Checks that a peer which confirms a node's writes up to some dot really holds them. A client's `WAIT` relies on
 //! this.
 //!
-//! The check runs when the confirmation arrives. By then each of those cells, or a greater version, must have reached
-//! the peer according to the `Oracle` (the reference model), unless the peer has collected a delete that replaced it. A
-//! confirmation is not checked if the peer has restarted or resynced since the query, because its data may have been
-//! lost.
+//! The check runs when the confirmation arrives. By then the `Oracle` (the reference model) must show that the peer has
+//! each of those cells or a greater version of it. A cell may also be missing because it was deleted, and the peer has
+//! collected the tombstone. A confirmation is not checked if the peer has restarted or resynced since the query,
+//! because its data may have been lost.
 
 use std::collections::BTreeMap;
 

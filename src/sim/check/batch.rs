@@ -1,13 +1,13 @@
 //! Checks that a multi-key write is atomic. If one of its cells is visible at a node, each other cell must be visible
 //! too, be superseded by a greater write, or be a tombstone that the node has collected.
 //!
-//! The greater write need not have reached this node yet, because a sender that has superseded a cell sends the
-//! remaining cells and the replacement separately. So a cell may be missing if the `Oracle` (the reference model) knows
-//! of a greater write to its key anywhere. Apart from these cases, a message must never carry one cell of a write and
-//! omit another.
+//! The greater write need not have reached this node yet. For example, `MSET a b` is followed by `SET b` at a peer.
+//! That peer sends what is left of the `MSET`, which is `a`, and the new `b` separately. So a cell may be missing if
+//! the `Oracle` (the reference model) knows of a greater write to its key anywhere. Apart from these cases, a message
+//! must never carry one cell of a write and omit another.
 //!
-//! The check runs after each step, on the writes that the step delivered. That suffices, because a key's stamp can only
-//! increase afterwards.
+//! The check runs after each step of the simulation, on the writes that the step delivered. That suffices, because a
+//! key's stamp can only increase afterwards.
 
 use super::Fault;
 use super::oracle::Oracle;

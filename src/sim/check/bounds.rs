@@ -1,9 +1,10 @@
 //! Checks resource limits, and that no node raises a false alarm.
 //!
-//! The checker `bounds` limits a node's concurrent exchanges of deltas in either direction, and so their memory. The
-//! checker `alarm` relies on all simulated nodes running the same correct code without memory corruption. So no peer
-//! may be quarantined or taken for a member of another cluster, equal vectors must have equal fingerprints, and no
-//! message may be refused.
+//! The checker `bounds` limits how many deltas a node sends or receives at once, and so their memory.
+//!
+//! The checker `alarm` looks for reports of corruption or of misbehaving peers. All simulated nodes run the same code
+//! without memory corruption, so any such report is a bug. No node may quarantine a peer, take it for a member of
+//! another cluster, or refuse its message. Nodes with equal vectors must have equal fingerprints.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use crate::sim::world::World;
 /// The maximum number of differing cells that a failure lists.
 const DIFFERENCES_LISTED_MAX: usize = 8;
 
-/// Checks the number of a node's exchanges after a step.
+/// Checks how many deltas a node is sending and receiving, after it has handled an input.
 pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<(), Fault> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     let (outgoing, incoming) = shard.exchanges();
@@ -55,9 +56,10 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
                 let differences = world
                     .shard(other)
                     .map_or_else(Vec::new, |it| differing_cells(shard, it, oracle));
-                // The fingerprints may differ in a key with a *survivor*. One node merged that write while it had a
-                // greater tombstone, and dropped it. The other had collected the tombstone, and kept the write. Repair
-                // resolves this, so the alarm is expected if no other cell differs.
+                // One difference is expected. Suppose that a join brings an old write to a key that was deleted later.
+                // A node that still has the tombstone drops the write, but a node that has collected the tombstone
+                // keeps it: the write *survives* there. Repair resolves this, so the alarm is allowed if no other cell
+                // differs.
                 if differences.is_empty()
                     && oracle.keys().any(|(_, key)| oracle.may_have_survivor(key))
                 {

@@ -1,9 +1,11 @@
 //! Checks that a node reports a conflict exactly when it merges two concurrent writes to a key.
 //!
 //! Two writes are concurrent if neither writer had seen the other write. A node merges them when one is its current
-//! version and the other arrives. The `Oracle` (the reference model) predicts the conflicts of a step from explicit
-//! sets of the writes that each writer had seen. The step's events must match the prediction, with the exemptions that
-//! `check` lists.
+//! version and the other arrives.
+//!
+//! The check runs after each simulator step, in which one node handles one input. The `Oracle` (the reference model)
+//! predicts the step's conflicts from explicit sets of the writes that each writer had seen. The node's events must
+//! match the prediction, with the exemptions that `check` lists.
 
 use super::Fault;
 use super::oracle::Oracle;
@@ -14,10 +16,11 @@ use crate::sim::world::World;
 /// Compares the conflicts that a step reported with the predicted ones.
 ///
 /// Three kinds of conflict are exempt:
-/// - Any on a key of which some node has collected a delete, because not all nodes still know which writers had seen
-///   that delete.
+/// - Any on a key whose tombstone some node has collected. The tombstone recorded which writes the delete had seen,
+///   and that node no longer knows this.
 /// - Any on a key that may have a TTL (`is_ending`), because the oracle does not model TTLs.
-/// - One whose loser a node may know only from a join, because a join takes a peer's winners without their losers.
+/// - One whose losing write a node may have skipped in a join. A peer's full copy has only the winning versions, so
+///   the node gets the loser's dot without ever merging that write.
 pub(super) fn check(
     world: &World,
     node: usize,

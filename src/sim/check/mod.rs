@@ -2,7 +2,8 @@
 //!
 //! `Checks` inspects every step of a world (a `Happening`) twice. Before the step, it predicts the step's effects in a
 //! reference model, the `Oracle`. After the step, it compares the node with that model. A violation is reported as a
-//! `Fault`, under one of the names below.
+//! `Fault`, under one of the names below. The oracle numbers all writes and keys, and the checkers refer to them by
+//! these numbers.
 //!
 //! A node *shows* the version of a key that a read there returns. The table is a summary, and each module gives the
 //! exceptions, such as crashes, joins and collected tombstones.
@@ -110,8 +111,8 @@ struct ExpectedStep {
     conflicts: Vec<Conflict>,
     /// The node that stops or is rolled back in this step.
     stopped_node: Option<usize>,
-    /// The cells that the step delivers as part of a peer's full copy. The node merges them at once only if it was
-    /// empty.
+    /// The cells that the step delivers as part of a peer's full copy. An empty node merges them in this step. Any
+    /// other node merges them only when the copy is complete, in its join.
     copied: Vec<CopiedCell>,
 }
 
@@ -222,6 +223,7 @@ impl Checks {
 
     /// Records that a node has stopped and lost everything that is not on its disk.
     fn on_crash(&mut self, world: &World, node: usize) {
+        // `frames` is how much of the node's journal has survived.
         self.oracle.roll_back(node, world.frames(node));
         self.visibility.forget(node);
         self.vectors.forget(node);
@@ -248,6 +250,7 @@ impl Checks {
         let vector = self.vectors.check(world, node, &self.oracle);
         self.unless_muted(world, vector)?;
         if world.has_disks() {
+            // Save the model's state for this length of the journal, in case a crash cuts the journal back to it.
             self.oracle.checkpoint(node, world.frames(node));
         }
         Ok(())
@@ -306,6 +309,7 @@ impl Checks {
                 _ => {}
             }
         }
+        // Where the oracle cannot predict a key's contents, it takes them from the node.
         self.oracle.adopt_unpredictable_keys(node, shard, &self.expected.touched_keys);
     }
 
@@ -401,8 +405,9 @@ impl Checks {
             }
             self.expected.writes.push(number);
             let origin = write.stamp.origin;
-            // A write also marks the `covers` dots before it as received, so the node skips their cells if they arrive
-            // later in this message.
+            // A write may replace earlier writes to its cell, whose dots directly precede its own. `covers` is their
+            // number. The node counts those dots as received too, and skips their cells if they come later in this
+            // message.
             let covered = write.seq.saturating_sub(u64::from(write.covers))..write.seq;
             self.expected.dots.extend(covered.map(|seq| Dot { origin, seq }));
             for (seq, cell) in (write.seq..).zip(&write.cells) {

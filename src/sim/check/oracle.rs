@@ -1,13 +1,19 @@
 //! The reference model of a run in eventual mode: every write, the nodes that it reached, and the writes that its
 //! writer had seen.
 //!
-//! The oracle sees the same requests and messages as the nodes, and uses the most naive representation. A node should
-//! *show* (return to a read) the greatest write that reached it. A write's causal past is the explicit set of all
-//! writes to the key that its node had merged, together with their own pasts. The oracle has no version vectors,
-//! compression or deltas, so it is an independent check of them.
+//! The oracle sees the same requests and messages as the nodes, and predicts two things:
 //!
-//! Keys and writes are identified by numbers, which are indexes into the oracle's lists. Internal writes, and writes to
-//! keys that may have a TTL, are *excluded*: the oracle only remembers their dots.
+//! - Which write a node *shows* for a key, meaning that a read there returns it. That is the write with the greatest
+//!   stamp among those that reached the node.
+//! - Which conflicts a node reports. Two writes conflict if neither is in the other's causal past. A write's causal
+//!   past is the set of all writes to the key that its node had merged, together with their own pasts.
+//!
+//! The oracle lists these sets explicitly. It has no version vectors, compression or deltas, so it is an independent
+//! check of them. It does not predict the result of a join with a peer's full copy, and adopts the node's actual
+//! contents after one.
+//!
+//! Nodes, keys and writes are identified by numbers, which are indexes into the oracle's lists. Internal writes, and
+//! writes to keys that may have a TTL, are *excluded*: the oracle only remembers their dots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -18,7 +24,7 @@ use crate::protocol::event::Conflict;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
 
-/// A bit set of writes to one key, indexed by their position in the key's history.
+/// A bit set of writes to one key, indexed by `OracleCell::position`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct WriteBitSet(Vec<u64>);
 
@@ -35,7 +41,7 @@ pub(super) struct OracleCell {
     pub(super) dot: Dot,
     /// The key's number.
     pub(super) key: usize,
-    /// The position in the key's history.
+    /// How many writes to the key were made before this one, at any node.
     position: usize,
     pub(super) content: Content,
     /// The writes to the key that the writer had seen.
@@ -49,7 +55,8 @@ struct NodeModel {
     visible: BTreeMap<usize, usize>,
     /// For each key, the writes that the node has merged, with their causal pasts.
     seen_writes: BTreeMap<usize, WriteBitSet>,
-    /// Whether the node has joined a full copy. It then holds its peer's dots without having received each write.
+    /// Whether the node has joined a full copy. Its version vector then includes its peer's dots, although it has not
+    /// received each of those writes.
     has_joined: bool,
 }
 
@@ -74,12 +81,14 @@ pub(super) struct Oracle {
     collected: BTreeSet<Dot>,
     /// The dots that are not modelled: those of internal writes, and of writes to keys that may have a TTL.
     excluded: BTreeSet<Dot>,
-    /// For each node, its expected state at each length of its journal, in frames.
+    /// For each node, the expected states that a crash could take it back to. Each comes with the length of the node's
+    /// journal at that time, in frames.
     checkpoints: Vec<Vec<(usize, NodeModel)>>,
     /// Whether any node has received part of a full copy, or joined one. From then on a write may survive a delete that
-    /// had not seen it.
+    /// had not seen it (see `may_have_survivor`).
     has_joined: bool,
-    /// The writes, by key and stamp, whose dots a node held after a join while it showed another version or none.
+    /// The writes, by key and stamp, that a node may have skipped in a join: afterwards its version vector included the
+    /// write's dot, but it showed another write or none.
     lost_in_join: BTreeSet<(usize, Stamp)>,
 }
 
@@ -112,7 +121,7 @@ impl Oracle {
         }
     }
 
-    /// All keys that were ever named, with their numbers.
+    /// All keys that the oracle has seen, with their numbers.
     pub(super) fn keys(&self) -> impl Iterator<Item = (usize, &Key)> {
         self.keys.iter().enumerate()
     }
@@ -173,10 +182,13 @@ impl Oracle {
         self.excluded.contains(&dot)
     }
 
-    /// Whether the node has collected a delete of `key` with at least this stamp, and so may have no cell for the key.
+    /// Whether the node with this `shard` has collected the tombstone of a delete of `key` whose stamp is at least
+    /// `stamp`. It may then have no cell for the key.
     pub(super) fn is_collected(&self, shard: &Shard, key: usize, stamp: Stamp) -> bool {
-        // A node that never had a peer drops its horizon when it joins. So after any join, a delete also counts as
-        // collected if the node holds its dot and some node has collected it.
+        // Normally the node's horizon includes the deletes that it has collected. But a node that never had a peer
+        // drops its horizon when it joins a full copy, and its collected deletes then remain only as dots in version
+        // vectors. So after any join, a delete also counts as collected if its dot is in this node's vector and some
+        // node has collected it.
         let is_gone = |dot| {
             shard.horizon().contains(dot)
                 || self.has_joined && self.collected.contains(&dot) && shard.vector().contains(dot)
@@ -184,8 +196,13 @@ impl Oracle {
         self.deletions(key).any(|(deleted_at, cell)| deleted_at >= stamp && is_gone(cell.dot))
     }
 
-    /// Whether a delete explains why a node shows a lower stamp than `acknowledged`. The key may be absent after a
-    /// delete. Once the delete is collected, the key may also have a value that the delete had not seen.
+    /// Whether a delete excuses a node for showing a lower stamp than that of the `acknowledged` write, or nothing.
+    /// Only a delete whose stamp is at least `acknowledged` can do so, in these cases:
+    ///
+    /// - The key is absent, and the acknowledged write is that delete itself.
+    /// - The key is absent, and some node has collected the delete's tombstone.
+    /// - The key has a value that the delete had not seen, and some node has collected the tombstone, which therefore
+    ///   no longer hides that value.
     pub(super) fn is_explained_by_delete(
         &self,
         key: usize,
@@ -228,20 +245,23 @@ impl Oracle {
         writes.filter_map(move |write| Some((write.stamp, write.cell(key)?)))
     }
 
-    /// Whether a node may have got the dot of a conflict's loser from a join, without merging the write itself.
+    /// Whether some node may have skipped the conflict's losing write in a join (see `lost_in_join`). That node would
+    /// not report the conflict, so the checker exempts it.
     pub(super) fn has_lost_in_join(&self, conflict: &Conflict) -> bool {
         self.key_numbers
             .get(&conflict.key)
             .is_some_and(|key| self.lost_in_join.contains(&(*key, conflict.loser)))
     }
 
-    /// Whether the node skips a cell with this dot, because it already holds the dot after a join.
+    /// Whether the node ignores a cell with this dot, because it has joined a full copy and its version vector already
+    /// includes the dot.
     pub(super) fn is_skipped_after_join(&self, node: usize, shard: &Shard, dot: Dot) -> bool {
         self.models[node].has_joined && shard.vector().contains(dot)
     }
 
-    /// Records the arrival of a cell of a full copy, and returns the conflict that the node should report. Only a node
-    /// that began empty merges the cell at once (`is_merged`). Any other node's model changes in `on_join`.
+    /// Records that a cell of a peer's full copy has reached a node, and returns the conflict that the node should
+    /// report. Only a node that began empty merges such a cell at once (`is_merged`). Any other node keeps it for the
+    /// join, and its model changes in `on_join`.
     pub(super) fn on_copied_cell(
         &mut self,
         node: usize,
@@ -277,9 +297,13 @@ impl Oracle {
         }
     }
 
-    /// Whether a join may have brought a *survivor*: a write that outlives a collected delete of this key, although the
-    /// delete had the greater stamp. Stamps then no longer determine the visible value, and only the checkers
-    /// `resurrection`, `acknowledged` and `same` check the key.
+    /// Whether this key may have a *survivor*: a write that is shown although a delete with a greater stamp exists.
+    ///
+    /// For example, node B sets the key while it is cut off. Node A deletes the key with a greater stamp, and later
+    /// collects the tombstone. When B joins A's full copy, B's value survives, because the delete had not seen it.
+    ///
+    /// Stamps then no longer determine the visible value, and only the checkers `resurrection`, `acknowledged` and
+    /// `same` check the key.
     pub(super) fn may_have_survivor(&self, key: &Key) -> bool {
         self.has_joined && self.was_collected(key)
     }
@@ -310,7 +334,8 @@ impl Oracle {
             checkpoints.last().map_or_else(NodeModel::default, |(_, model)| model.clone());
     }
 
-    /// Records a client's write, and checks its dots and stamp. `last` is the dot of its last cell.
+    /// Records a client's write at `node`, and checks its dots and stamp. `cells` has each cell's key number and
+    /// content, and `last` is the dot of the last cell.
     pub(super) fn record_write(
         &mut self,
         node: usize,
@@ -417,7 +442,7 @@ impl Oracle {
         conflict
     }
 
-    /// Returns the conflict between write `number` and the node's current version of `key`, if the two are concurrent.
+    /// Returns the conflict between a write and the one that the node shows for `key`, if the two are concurrent.
     fn predict_conflict(&self, node: usize, number: usize, key: usize) -> Option<Conflict> {
         let new = &self.writes[number];
         let (old, old_cell) = self.shown(node, key)?;

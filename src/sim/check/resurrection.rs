@@ -1,9 +1,9 @@
-//! Checks that a deleted value does not reappear at a node that holds the delete.
+//! Checks that a deleted value does not reappear at a node that has received the delete.
 //!
-//! Suppose that a value is visible at a node, and a delete with a greater stamp had seen that value. Then the node's
-//! version vector must not contain the delete, whether the tombstone still exists or was collected. Tombstone
-//! collection must preserve this invariant. A node that lacks the delete may serve the value for a while. At the end of
-//! a run all nodes hold the same dots, and all are checked.
+//! Suppose that a value is visible at a node, and that a delete with a greater stamp was written by a node that had
+//! seen the value. Then the first node's version vector must not contain the delete, whether the tombstone still exists
+//! or was collected. Tombstone collection must preserve this invariant. A node that lacks the delete may serve the
+//! value for a while. At the end of a run all nodes have the same dots, and all are checked.
 
 use super::Fault;
 use super::oracle::Oracle;

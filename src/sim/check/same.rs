@@ -1,8 +1,10 @@
 //! Checks at the end of a run that the nodes have converged, and that gossip is then idle.
 //!
-//! The convergence check (`same`) compares stamps, values and tombstones key by key, and then also the hashes that the
-//! nodes themselves compare. The idle check (`quiet`) looks at the traffic after convergence: nodes only open rounds
-//! that find no difference, and no exchange is left unfinished.
+//! The convergence check (`same`) compares stamps, values and tombstones key by key. It then also compares each node's
+//! `summary`, the hashes of its vector and of its data. The idle check (`quiet`) looks at the traffic after
+//! convergence: nodes only open rounds that find no difference, and no exchange is left unfinished.
+//!
+//! The `Oracle` is the reference model, which knows the keys that clients have written.
 
 use super::Fault;
 use super::oracle::Oracle;

@@ -1,7 +1,7 @@
 //! Checks the version of a key that a node *shows*, that is, returns to a read.
 //!
-//! After every step that may have changed a key, the node's version is compared with its previous one, and with that of
-//! the `Oracle` (the reference model). Three checkers share that read:
+//! After every simulation step that may have changed a key, the node's version is compared with its previous one, and
+//! with that of the `Oracle` (the reference model). Three checkers use that read:
 //! - `shown`: the version is exactly the greatest write that reached the node, unless the node has collected a delete.
 //! - `order`: its stamp only increases. An undone delete is reported with its own failure text.
 //! - `invented`: its value is the one that was written with this stamp.
@@ -54,7 +54,8 @@ impl VisibilityChecker {
             let is_collected = before.is_some_and(|(stamp, is_value)| {
                 !is_value && current.is_none() && oracle.is_collected(shard, key, stamp)
             });
-            // After a join, an older write may legitimately survive a collected delete.
+            // A join with a full copy may legitimately bring back a write that is older than a collected delete. The
+            // stamp of such a key may then go down.
             let lower_bound = before.filter(|_| !is_collected && !oracle.may_have_survivor(name));
             check_monotonic(lower_bound, current)
                 .map_err(|what| Fault::at(node, "order", format!("{name}: {what}")))?;
@@ -68,7 +69,7 @@ impl VisibilityChecker {
                     return Err(Fault::at(node, "shown", text));
                 }
             }
-            // At time 0 no key has expired.
+            // Read at wall time 0, at which no key has expired.
             let content = reader.string(name, WallTime(0), |value| value.map(Content::from));
             let content = content.unwrap_or(Content::Tombstone);
             if content != cell.content {

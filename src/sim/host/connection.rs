@@ -53,12 +53,14 @@ impl HostContext<'_> {
         let wall = self.setup.wall(self.host.node_index, self.now);
         match prepared.as_ref().and_then(|prepared| prepared.task(wall)) {
             Some(task) => {
-                // Treat some reads as if they followed their client's writes, which sends them through the log. In a
-                // plan's pipeline, these are the requests at the indexes 0, 4, 8 and so on.
+                // To exercise that path, submit some reads as if they followed a write of their client, which sends
+                // them through the log. The token's low bits are the request's index in its pipeline, so this picks the
+                // indexes 0, 4, 8 and so on.
                 let in_order = self.setup.orders_some_reads && token.0.is_multiple_of(4);
                 self.execute(token, &task, in_order);
             }
             None => {
+                // The home replica is the last in the list.
                 let home = self.host.replicas.last_mut();
                 home.into_iter().for_each(|it| it.output.reply.push((token, Reply::Nothing)));
             }
@@ -67,8 +69,8 @@ impl HostContext<'_> {
 
     /// Processes the home replica's output after a client's commands.
     pub(super) fn finish_pipeline(&mut self) {
-        // `comes_back` promises that the host calls the shard again, as the real listener does. The shard may then hold
-        // its pushes back to batch them.
+        // Setting `comes_back` promises that this host will call the shard again, as the real listener does. The shard
+        // may then delay its pushes, to send several in one message.
         self.host.replicas.iter_mut().for_each(|home| home.output.comes_back = true);
         self.process_output(self.home_shard());
     }
@@ -93,6 +95,8 @@ impl HostContext<'_> {
             let path = order::path(access, accepts_stale, place);
             let Some(with_this_task) = in_flight.admit(access, path, lock_id) else { break };
             let is_pending = match path {
+                // `route` may execute the task directly at this node's own replica, but only if no earlier task is in
+                // flight.
                 Path::Route => self.route(token, &task, in_flight.is_empty(), &mut outbound),
                 _ => self.execute(token, &task, with_this_task.is_writing()),
             };
@@ -111,15 +115,16 @@ impl HostContext<'_> {
         }
     }
 
-    /// Encodes a command as plain, scripted or transactional, and records how to decode its reply.
+    /// Chooses whether to send a command directly, as a script or as a transaction, and records how to decode its
+    /// reply.
     fn prepare(&mut self, token: Token, command: &Command) -> Option<Prepared> {
         let prepared = command.prepare(self.setup, &mut self.host.rng)?;
         self.host.pending_commands.insert(token, prepared.reply_format);
         Some(prepared)
     }
 
-    /// Submits a task to the home replica. With `in_order`, a read must follow the writes before it. Returns whether
-    /// the outcome comes later.
+    /// Submits a task to the home replica. With `in_order`, a read goes through the log, behind the writes before it.
+    /// Returns whether the outcome comes later.
     fn execute(&mut self, token: Token, task: &Task<'_>, in_order: bool) -> bool {
         let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else {
             return false;

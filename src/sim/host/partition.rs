@@ -1,8 +1,14 @@
 //! The parts of a simulated node that only a partitioned cluster has: data replicas and routes.
 //!
-//! `protocol::cluster::host` drives them, as in the server, through the trait that is implemented at the end of this
-//! file. A *pass* is one reconciliation of the node with the placement table: the node creates and deletes replicas,
-//! and may propose a change of the table to the control shard. The `Defect` branches inject bugs, to test the checkers.
+//! `protocol::cluster::host` decides what happens to them, with the same code as in the server. It reaches them through
+//! the trait `host::Host`, which is implemented at the end of this file. The plain `Host` is the simulated node, and a
+//! `HostContext` is that node while it handles one input.
+//!
+//! A *pass* is one reconciliation of the node with the placement table. The node creates and deletes replicas as the
+//! table says. Its replicas may also edit a *draft* of the table, for example to advance a move, and the node then
+//! proposes that draft to the control shard.
+//!
+//! The `Defect` branches inject bugs, to test the checkers.
 
 use crate::protocol::cluster::split::{self, Split};
 use crate::protocol::command::task::Task;
@@ -41,17 +47,18 @@ pub(super) struct Partition {
     /// When the next pass is due.
     pub(super) pass_at: Option<Time>,
     last_pass_at: Time,
-    /// The agent's proposal that is in flight.
+    /// The agent's proposed change of the table that has no outcome yet, with the token of that outcome.
     proposal: Option<(Token, Proposal)>,
     last_proposal_token: u64,
-    /// The placement table that the routes follow.
+    /// The placement table that the routes follow, as it was read from the control shard.
     stored: Arc<StoredTable>,
     /// The peers that have a link, with their round trips.
     pub(super) links: BTreeMap<NodeId, Duration>,
     /// A shard's route is created at its first use, which keeps large clusters small in memory.
     routes: BTreeMap<ShardId, Route<CallWaiter>>,
-    /// The incarnation and wire level with which routes issue tickets for forwarded writes, as of the last pass. They
-    /// are kept for routes that are created later.
+    /// This node's incarnation number and the cluster's wire level, as of the last pass. A route needs both to give
+    /// tickets to forwarded writes. A pass updates only the routes that exist, so they are kept here for routes that
+    /// are created later.
     ticket_settings: Option<(u64, u8)>,
 }
 
@@ -112,7 +119,8 @@ impl HostContext<'_> {
         }
     }
 
-    /// Runs one pass, and schedules the next.
+    /// Runs one pass, and schedules the next. A test may set a `fixed_table`, and the node then has no control shard.
+    /// Otherwise the last replica in the list is that of the control shard.
     pub(super) fn reconcile_pass(&mut self) {
         let (now, setup) = (self.now, self.setup);
         let Host { partition: Some(partition), replicas, .. } = &mut *self.host else { return };
@@ -163,8 +171,10 @@ impl HostContext<'_> {
     }
 
     /// Executes a task directly at the node's own replica, if `may_bypass` and that replica allow it. Otherwise adds
-    /// the task to `outbound`, for `send_batches`. Returns whether the client must wait for the reply before its next
-    /// run of commands.
+    /// the task to `outbound`, for `send_batches`. `may_bypass` must be false while the client has earlier tasks in
+    /// flight, which this one could overtake.
+    ///
+    /// Returns whether the task's reply comes later.
     pub(super) fn route(
         &mut self,
         token: Token,
@@ -180,12 +190,14 @@ impl HostContext<'_> {
         {
             return false;
         }
-        // `outbound` holds only one client's tasks, so any client number will do. The closure that returns `None` sends
-        // every part of a multi-shard task through its route.
+        // `outbound` has only one client's tasks, so any client number will do. The closure could execute parts of a
+        // multi-shard task at this node. It returns `None`, so every part goes through its shard's route.
         let client = 0;
         if let Some(refusal) =
             outbound.add(client, accepts_stale, token, (task, parts), |_, _| None)
         {
+            // The task failed before it reached any shard. Journal position 0 is always durable, so the reply waits for
+            // no sync.
             self.queue_reply(0, CONTROL, token, refusal.into());
         }
         true
@@ -199,7 +211,8 @@ impl HostContext<'_> {
         }
     }
 
-    /// Delivers a message to this node itself, or leaves it for the world to send.
+    /// Passes a message of `protocol::cluster` on: directly if it is for this node, and otherwise to the simulated
+    /// network.
     pub(super) fn send_routed(&mut self, shard: ShardId, outgoing: Outgoing) {
         if outgoing.to == id_of(self.host.node_index) {
             host::receive(self, outgoing.to, shard, outgoing.message)
@@ -208,7 +221,8 @@ impl HostContext<'_> {
         }
     }
 
-    /// Executes a task at the node's own replica if the server would bypass the route. Returns whether it did.
+    /// Executes a task at the node's own replica, without the route, under the same conditions as the server: both the
+    /// route and the replica's agent must allow it. Returns whether it did.
     fn execute_directly(
         &mut self,
         shard: ShardId,
@@ -227,11 +241,13 @@ impl HostContext<'_> {
         }
         let task = split::confine_to_shard(layout, shard, Cow::Borrowed(task));
         let moment = Moment { wall, dice: seed };
-        // The host calls the shard again, so the shard may hold its pushes back to batch them.
+        // `comes_back` promises that the node calls the shard again when its pushes are due. That lets the shard delay
+        // them for batching.
         replica.output.comes_back = true;
         let outcome =
             replica.shard.submit(now, Submission::new(token, &task, moment), &mut replica.output);
         let written = outcome.as_ref().and_then(Outcome::last_write);
+        // Put an immediate outcome with the queued ones, so that `process_output` delivers both kinds.
         replica.shard.answered().extend(outcome.map(|outcome| (token, outcome)));
         if let Some(written) = written {
             self.with_route(shard, |route, _| route.wrote_directly(now, written));
@@ -268,13 +284,15 @@ impl HostContext<'_> {
     /// Passes an event to a data replica's agent, and carries out the output.
     fn notify_agent(&mut self, shard: ShardId, event: Event) {
         let Some(replica) = self.host.replica(shard) else { return };
-        // Only the pushes of clients' writes may be held back for batching.
+        // Let the shard delay its pushes (`comes_back`) only if the event is a batch of clients' requests.
         replica.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
         replica.with_agent(self.now, self.setup, |agent, step| agent.handle(step, event));
         self.process_output(shard);
     }
 }
 
+/// The trait documents these methods. `held` lists the shards of which the node has a replica, and `routed` those to
+/// which it has a route.
 impl host::Host for HostContext<'_> {
     fn now(&self) -> Time {
         self.now
@@ -305,7 +323,7 @@ impl host::Host for HostContext<'_> {
         let Ok(index) = self.host.replica_index(shard) else { return };
         let (replica, durable) = (self.host.replicas.remove(index), self.disk.durable());
         self.disk.delete(shard);
-        // The replica's actions that still wait for a sync are lost with it.
+        // Drop the replica's replies and messages that still wait for a sync of the journal.
         self.host.deferred.retain(|(position, owner, _)| *owner != shard || *position <= durable);
         self.effects.reports.push(Report::Deleted(Box::new(replica.shard)));
     }
@@ -372,7 +390,8 @@ impl host::Host for HostContext<'_> {
     }
 
     fn send(&mut self, to: NodeId, shard: ShardId, message: Message) {
-        // Journal position 0 is always durable, so the message leaves at the end of this step.
+        // A deferred message waits until the journal is durable up to the given position. Position 0 always is, so this
+        // one leaves as soon as the node has handled its current input.
         self.host.deferred.push((0, shard, Deferred::Send(Outgoing { to, message })));
     }
 

@@ -235,7 +235,8 @@ fn a_lost_update_is_rejected() {
         .assert_linearizable();
 }
 
-/// The sums reveal an increment that is applied twice. An increment of unknown outcome explains exactly one extra step.
+/// The sums reveal an increment that is applied twice. An increment of unknown outcome can explain a sum that is too
+/// high by 1, but not by 2.
 #[test]
 fn an_increment_applied_twice_is_rejected() {
     HistoryBuilder::default().add(1, (0, 10), 1).add(2, (5, 20), 3).assert_violated(3);

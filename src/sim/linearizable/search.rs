@@ -1,16 +1,20 @@
 //! The general linearizability check: a depth-first search for a valid order, within a budget.
 //!
-//! The search builds an order from the front. An operation may come next if it was sent before the earliest answer
-//! among the unplaced ones, and the sequential model gives its recorded answer. The rest of the search depends only on
-//! the set of placed operations and the key's value, so each such state is visited once. The worst case is still
-//! exponential, so steps are counted, and beyond the budget the result is "undecided".
+//! The search builds an order from the front, and an operation that is in that order so far is *placed*. An operation
+//! is either *answered* or, if its client got no outcome, *unknown*. An unknown one may have taken effect at any time
+//! after it was sent, or never, so it need not be placed.
+//!
+//! An answered operation may come next if no unplaced one was answered before it was sent, and if the sequential model
+//! gives its recorded answer. The rest of the search depends only on the set of placed operations and the key's value,
+//! so each such state is visited once. The worst case is still exponential, so steps are counted, and beyond the budget
+//! the result is "undecided".
 //!
 //! Three rules prune the search without losing a valid order:
-//! - An operation that has the right answer and changes nothing is placed at once. Moving it to the front keeps any
-//!   valid order valid.
-//! - An operation of unknown outcome is tried only where it changes the value and the next operation does not overwrite
-//!   it. Otherwise it may as well have had no effect.
-//! - Among unknown operations with the same action, only the earliest is tried.
+//! 1. An operation that may come next and writes nothing is placed at once. Moving it to the front keeps any valid
+//!    order valid.
+//! 2. An unknown operation is tried only where it changes the value and the next operation does not overwrite that
+//!    value. Otherwise it may as well have had no effect.
+//! 3. Among the unplaced unknown operations with the same action, only the earliest is tried.
 //!
 //! A violation reports where the longest attempt got stuck: the key's value, the operation that set it, and the
 //! candidates for the next position.
@@ -44,12 +48,12 @@ impl Default for Budget {
 struct Attempt {
     /// All answered operations below this index are placed.
     placed_prefix: usize,
-    /// The sorted indexes of the placed operations above `placed_prefix`.
+    /// The sorted indexes of the placed answered operations above `placed_prefix`.
     placed_beyond_prefix: Vec<usize>,
     /// How many unknown operations are placed, by index into `Search::unknown_groups`. Zero counts are omitted.
     placed_unknown: BTreeMap<usize, usize>,
     value: Value,
-    /// Whether the last operation was an unknown one, which must not be overwritten next.
+    /// Whether the last placed operation is an unknown one. By rule 2, the next must not overwrite its value.
     ends_with_unknown: bool,
     /// The operation that set the value: an index into `Search::answered`, or that list's length plus an index into
     /// `Search::unknown_groups`.
@@ -71,6 +75,7 @@ pub(super) fn check(operations: &[&Operation], budget: Budget) -> Verdict {
     let (mut answered, mut unknown): (Vec<_>, Vec<&Operation>) =
         operations.iter().partition(|it| it.answer().is_some());
     answered.sort_by_key(|it| it.asked);
+    // A read without an answer changes nothing and proves nothing.
     unknown.retain(|it| it.action != Action::Read);
     unknown.sort_by_key(|it| it.asked);
     let mut unknown_groups: Vec<Vec<&Operation>> = Vec::new();
@@ -131,17 +136,18 @@ impl<'a> Search<'a> {
             if Some(&answer) != operation.answer() {
                 continue;
             }
-            // The first pruning rule: an operation that changes nothing is the only successor.
+            // Rule 1: an operation that writes nothing is the only successor.
             let Some(value) = value else {
                 stack.push(attempt.with_placed(*index, None));
                 return;
             };
-            // The second rule: an unknown operation must not be overwritten at once.
+            // Rule 2: the value of an unknown operation must not be overwritten at once.
             if !(attempt.ends_with_unknown && matches!(operation.action, Action::Write(_))) {
                 matching.push((*index, value));
             }
         }
-        // An unknown operation may come next if it was sent by the earliest answer among the candidates.
+        // An unknown operation may come next unless a candidate was answered before it was sent. The next of each group
+        // is tried (rule 3).
         let deadline =
             candidates.iter().map(|index| self.answered[*index].latest_effect_time()).min();
         for (group_index, group) in self.unknown_groups.iter().enumerate() {
@@ -173,7 +179,8 @@ impl<'a> Search<'a> {
         );
     }
 
-    /// Returns the unplaced answered operations that no other unplaced one must precede.
+    /// Returns the indexes of the answered operations that may come next by their times: those that are unplaced, and
+    /// were sent no later than the earliest answer to an unplaced one.
     fn candidates(&self, attempt: &Attempt) -> Vec<usize> {
         let mut candidates: Vec<usize> = Vec::new();
         let mut earliest_answer = None;

@@ -22,7 +22,7 @@ pub struct StaleRead<'a> {
 }
 
 impl History {
-    /// Returns all stale reads. Covers only keys that have nothing but reads and writes of unique values.
+    /// Returns all stale reads. Checks only the keys that have nothing but reads and writes of unique values.
     pub fn stale_reads(&self) -> Vec<StaleRead<'_>> {
         self.by_key()
             .iter()
@@ -35,7 +35,8 @@ impl History {
 /// Returns `None` unless the key has only reads and writes of unique values.
 fn stale_reads_of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<'a>>> {
     let sources: BTreeMap<Option<&str>, ValueSource<'_>> = zones::sources(operations)?;
-    // For each acknowledgement time, the most recently sent of the writes acknowledged by then.
+    // Sort the acknowledged writes by the time of their acknowledgement. The loop then replaces each by the write that
+    // was sent last (`asked`) among those acknowledged up to that time. That is the best candidate for B.
     let mut writes: Vec<(Time, &Operation)> = operations
         .iter()
         .filter(|it| matches!(it.action, Action::Write(_)))
@@ -56,6 +57,7 @@ fn stale_reads_of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<
             continue;
         };
         let is_replaced = match sources.get(&value.as_deref()) {
+            // The read returned nil, as if the key had never been written.
             Some(ValueSource::Start) => true,
             Some(ValueSource::Write(write)) => write.latest_effect_time() < newest.asked,
             // A value that was never written is a different violation.

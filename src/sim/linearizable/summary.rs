@@ -55,8 +55,8 @@ impl History {
         }
     }
 
-    /// Returns the longest gap between `from` and `to`, which also bound a gap. If no write was acknowledged in that
-    /// span, the gap is the whole span.
+    /// Returns the longest gap between `from` and `to`. Both of these times count as acknowledgements, so if no write
+    /// was acknowledged between them, the gap is the whole span.
     pub fn longest_gap_within(&self, from: Time, to: Time) -> Gap {
         let within = self.acknowledgement_times().into_iter().filter(|at| from < *at && *at < to);
         let instants: Vec<Time> = [from].into_iter().chain(within).chain([to]).collect();

@@ -4,7 +4,8 @@ use std::fmt;
 
 use super::history::Operation;
 
-/// The maximum number of operations that a violation lists, to keep it readable. Only the search comes near it.
+/// The maximum number of operations that a violation lists, to keep it readable. Only a violation that was found by
+/// searching all orders comes near it.
 const LISTED_OPERATIONS_MAX: usize = 12;
 
 /// The result of a linearizability check.
@@ -12,9 +13,10 @@ const LISTED_OPERATIONS_MAX: usize = 12;
 pub enum Verdict {
     /// There is an order that explains every answer.
     Linearizable,
-    /// No order explains the answers, or the order that the witnesses give does not.
+    /// No order explains the answers. If the answers have *witnesses*, which are their positions in the log, only the
+    /// order of those is checked.
     Violated(Box<Violation>),
-    /// These keys took more steps than the budget allows. The others are linearizable.
+    /// The search for an order of these keys' operations reached its limit of steps. The other keys are linearizable.
     Undecided(Vec<String>),
 }
 

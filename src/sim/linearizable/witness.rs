@@ -10,10 +10,12 @@
 //! or not another order would explain the answers.
 //!
 //! # Unknown outcomes
-//! An operation of unknown outcome has no witness. It is applied only if an answer cannot be explained without it, and
-//! directly before that answer. An earlier position would explain nothing more, and could contradict real time. Among
-//! unknown operations with the same action, the earliest is used. If an answer has several explanations and the chosen
-//! one fails later, or there are too many to try, this check leaves the history to the next algorithm.
+//! An operation of unknown outcome has no witness, and may or may not have taken effect. The replay applies it only if
+//! an answer cannot be explained without it, and directly before that answer. An earlier position would explain nothing
+//! more, and could contradict real time. Among unknown operations with the same action, the earliest is used.
+//!
+//! This check gives no verdict if an answer has several explanations and the chosen one fails later, or if there are
+//! too many to try. The caller then passes the history to the next algorithm.
 
 use super::history::{Action, Answer, Operation};
 use super::model::{self, Value};
@@ -180,8 +182,9 @@ impl<'a> Replay<'a> {
         Explanation::None
     }
 
-    /// Returns the unknown operations, sent no later than `deadline`, that may follow `used`. It takes the earliest for
-    /// each action, and no blind write that would overwrite the previous operation.
+    /// Returns the unknown operations, sent no later than `deadline`, that may be applied after those in `used`. Of
+    /// several with the same action it takes the earliest. A blind write (a write or delete that ignores the old value)
+    /// may only come first, because it would undo the operations before it.
     fn candidates(&self, used: &[usize], deadline: Time) -> Vec<usize> {
         let mut candidates: Vec<usize> = Vec::new();
         for (index, operation) in self.unknown.iter().enumerate() {

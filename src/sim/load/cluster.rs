@@ -1,9 +1,17 @@
-//! A simulated cluster to which a script applies load and faults, and whose progress is checked at every step. A failed
-//! check is returned as a `Fault`.
+//! A simulated cluster for load tests. A test's script calls the methods of `Cluster` to send requests and inject
+//! failures. After every simulated event, the cluster checks that no request is overdue and that the traffic is within
+//! its limit. A failed check is returned as a `Fault`.
 //!
-//! An *answer* is a successful reply. A request at a healthy node is *owed* an answer, and one at a failed or returning
-//! node is owed less (`OwedReply`). The cluster is *at rest* when its links are up and drained and its replicas have
-//! converged.
+//! Each node *owes* its clients a certain kind of reply (`OwedReply`), and the script's failures lower what it owes:
+//!
+//! | State of the node | Required reply |
+//! |---|---|
+//! | Healthy | `Answer`: a successful reply, within a time limit |
+//! | Returning or overloaded | `AnswerOrRefusal` |
+//! | Cut off | `Reply`: any reply, even `UNKNOWN` |
+//! | Crashed or frozen | `Nothing` |
+//!
+//! In the last two states a node is *away*. A `Key` stands for one write: it is a key with one version of its value.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,24 +38,26 @@ use crate::sim::world::{World, number_of};
 /// The size of a small value.
 pub(super) const SMALL_BYTES: usize = 20;
 
-/// The time limits for a request, a mode switch and convergence, excluding the transfer time of their bytes.
-/// Convergence includes moves.
+/// The time limits for a request, a mode switch and convergence. The time to transfer the load's bytes is added to
+/// each. In a partitioned cluster, convergence includes the moves of replicas.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 const SWITCH_TIME_MAX: Duration = Duration::from_secs(10);
 const REST_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// For how many consecutive seconds the logs may grow without clients, because timers add voters and restore the
-/// preferred primary.
+/// A log may grow for a while after the clients have stopped, because timers add voters and restore the preferred
+/// primary. `settle` waits at most this many seconds for that to end.
 const LOG_GROWTH_SECONDS_MAX: usize = 5;
 
-/// This long after the links have drained, a small request must again finish within the two limits below.
+/// Once the links have been idle for `RECOVERY_TIME`, service must be normal again: a small request must finish within
+/// `NORMAL_TIME_MAX` plus `NORMAL_ROUND_TRIPS_MAX` round trips.
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
 const NORMAL_TIME_MAX: Duration = Duration::from_millis(200);
 const NORMAL_ROUND_TRIPS_MAX: u32 = 10;
 
-/// How often a wait polls its condition, and how often a switch is requested again in a partitioned cluster, where it
-/// is an edit of the placement table.
+/// How often `wait` polls its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a partitioned cluster is asked for a switch again. There the request is a compare-and-set of the placement
+/// table, which may fail.
 const EDIT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The disks are fast, so that the links set the pace.
@@ -76,14 +86,16 @@ pub struct Conditions {
 pub struct Cluster {
     world: World,
     requests: Requests,
-    /// The clients that repeat a request, by their number, which `clients_started` assigns.
+    /// The clients that repeat a request, by their number.
     clients: BTreeMap<u32, Client>,
+    /// How many such clients were ever started, which is also the number of the latest.
     clients_started: u32,
-    /// For each node, the reply that a new request there must get.
+    /// For each node, the kind of reply that it owes to a new request.
     owed: Vec<OwedReply>,
+    /// Counts the requested and the sent bytes, from which the time and traffic limits follow.
     meter: Meter,
     trace: Trace,
-    /// The counts of the run so far.
+    /// The run's result so far: its numbers of steps and switches.
     verdict: Verdict,
 }
 
@@ -130,6 +142,7 @@ impl Cluster {
         let settings = Settings {
             roster: true,
             durability: Durability::Always,
+            // The cluster starts in eventual mode and can switch. `is_judged` would keep it in strong mode.
             strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
             ..Settings::default()
         };
@@ -181,7 +194,8 @@ impl Cluster {
         self.world.replicas().any(|(owner, _, it)| owner == node && it.has_vote())
     }
 
-    /// How long it takes to send a value of this size to every other node, one copy after another, at the lowest rate.
+    /// How long it takes to send a value of this size to every other node, one copy after another, at the rate of the
+    /// slowest link.
     pub fn transfer_time(&self, bytes: usize) -> Duration {
         self.meter.transfer_time(bytes)
     }
@@ -214,7 +228,8 @@ impl Cluster {
         self.requests.lacking(&self.world, key)
     }
 
-    /// Waits until a write is at the replicas of all healthy nodes, or has ended with a permitted `UNKNOWN`.
+    /// Waits until the replicas of all healthy nodes have this write. If the write has ended in `UNKNOWN`, it may never
+    /// arrive, so the wait ends too.
     pub(super) fn await_copies(&mut self, key: Key) -> Result<(), Fault> {
         self.wait(REQUEST_TIME_MAX, |cluster| {
             let lagging = cluster
@@ -246,7 +261,8 @@ impl Cluster {
         self.start_client(Client { node, bytes: None, pause });
     }
 
-    /// Declares that the load exceeds the links, so that requests may be refused until [`Cluster::settle`].
+    /// Declares that the script is about to send more than the links can carry. Until [`Cluster::settle`], nodes may
+    /// then refuse requests.
     pub fn overload(&mut self) {
         self.trace_step("an overload begins".to_owned());
         for (node, owed) in self.owed.iter_mut().enumerate() {
@@ -272,9 +288,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Relaxes the checks for a node that is about to fail in eventual mode. Other nodes may route writes to it until
-    /// they detect the failure. Such a write has no ticket in this mode, so it is not sent again (invariant 12 of
-    /// ARCHITECTURE.md), and may end in `UNKNOWN`.
+    /// Relaxes the checks before `failing_node` fails in eventual mode. Until the other nodes detect the failure, they
+    /// may still route writes to its replicas. Such a write cannot be sent to another replica, because in this mode it
+    /// has no ticket and could be applied twice. So it may end in `UNKNOWN`.
     pub(super) fn allow_unknown_writes_via(&mut self, failing_node: usize) {
         let replicas = Vec::from_iter(self.world.placed_replicas().map(|(node, id, _)| (node, id)));
         let shards = replicas.iter().filter(|(node, _)| *node == failing_node).map(|(_, id)| *id);
@@ -325,7 +341,8 @@ impl Cluster {
         self.step(node, |world| world.perform(Happening::Act(act)))
     }
 
-    /// Switches the mode without the nodes that are away, and waits for that.
+    /// Switches the mode, and waits until all present nodes have switched. A switch to strong mode leaves out the nodes
+    /// that are away.
     pub fn switch(&mut self, to: Mode) -> Result<(), Fault> {
         let (away, present): (Vec<_>, Vec<_>) =
             (0..self.owed.len()).partition(|node| self.owed[*node] <= OwedReply::Reply);
@@ -340,7 +357,7 @@ impl Cluster {
         let order = SwitchOrder { without, ..SwitchOrder::to(to) };
         let layout = self.world.setup.layout;
         if layout.is_some() && !order.without.is_empty() {
-            // The replicas of a member that is left out move away, and back at its return. Allow for that traffic.
+            // A left-out member's replicas are moved to other nodes, and back when it returns. Allow for that traffic.
             self.meter.count_request(self.requests.written().map(|it| it.bytes).sum());
         }
         self.requests.strong_since = None;
@@ -389,8 +406,9 @@ impl Cluster {
         })
     }
 
-    /// Stops the clients and waits for convergence, which requires that all nodes are back. Then checks the data, that
-    /// the traffic has ended, and that service is normal. Returns the bytes sent to each node since the last call.
+    /// Stops the clients, removes extra delays and waits for convergence. All nodes must have been brought back. Then
+    /// checks that the data is right, that requests are fast again, and that the links are idle. Returns the bytes sent
+    /// to each node since the last call.
     pub fn settle(&mut self) -> Result<Vec<usize>, Fault> {
         self.clients.clear();
         (0..self.owed.len()).for_each(|node| self.world.network.set_delay(node, Duration::ZERO));
@@ -426,7 +444,7 @@ impl Cluster {
         Ok(received)
     }
 
-    /// Returns the result of a script that has ended with `fault`, and writes its trace to `story`.
+    /// Returns the result of the run, which ended with `fault` if that is set. Writes the run's trace to `story`.
     pub(super) fn verdict(self, fault: Option<Fault>, story: Option<&mut Story>) -> Verdict {
         story.into_iter().for_each(|story| self.trace.write_to(story));
         let (lasted, writes) = (self.now().since(Time::START), self.requests.written().count());
@@ -448,7 +466,8 @@ impl Cluster {
         Fault { at: self.now(), node: None, checker: "progress", what }
     }
 
-    /// Sets the reply that a node owes, and disconnects the node unless it owes at least an answer or a refusal.
+    /// Sets the kind of reply that a node owes. If that makes the node away, cuts it off from the present nodes, and
+    /// otherwise connects it to them.
     fn set_owed(&mut self, node: usize, owed: OwedReply) {
         self.owed[node] = owed;
         self.requests.lower_owed(node, owed);
@@ -457,6 +476,7 @@ impl Cluster {
         self.world.partition_network(&is_away);
     }
 
+    /// Waits until all links are up and have nothing queued, no client waits, and the replicas have converged.
     fn await_rest(&mut self) -> Result<(), Fault> {
         self.wait(REST_TIME_MAX, |cluster| {
             let (network, nodes) = (&cluster.world.network, cluster.owed.len());
@@ -470,8 +490,8 @@ impl Cluster {
         })
     }
 
-    /// Runs the simulation while `blocker` returns a reason to wait. Fails after `time_max` plus the load's transfer
-    /// time.
+    /// Runs the simulation until `reason_to_wait` returns `None`. Fails with the last reason after `time_max` plus the
+    /// time to transfer the load.
     fn wait(
         &mut self,
         time_max: Duration,
@@ -520,7 +540,8 @@ impl Cluster {
         self.step(node, |world| world.with_host(node, |host| host.submit(vec![command])))
     }
 
-    /// Performs a step at a node, and checks its replies and traffic.
+    /// Runs `perform`, which is one event or action at `node`, and then checks the replies and the traffic that it
+    /// caused.
     fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) -> Result<(), Fault> {
         self.world.begin_step();
         perform(&mut self.world);

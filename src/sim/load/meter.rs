@@ -1,7 +1,9 @@
-//! Counts the bytes of clients' requests (the *offered* load) and the bytes that the nodes send.
+//! Counts the bytes of clients' requests (the *offered* load) and the bytes that the nodes send, in a load simulation.
 //!
-//! The offered load extends the time limits of a load simulation, and bounds its traffic. The sent bytes tell when the
-//! links have drained.
+//! The simulation uses these counts in three ways:
+//! - It extends its time limits by the time that the links need to carry the offered load (`allowance`).
+//! - It fails if the nodes send far more than the offered load explains (`check`).
+//! - It estimates from the sent bytes when the links' queues are empty again (`is_drained`).
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -18,7 +20,8 @@ const REQUEST_BYTES: usize = 500;
 /// silent.
 const CONTENTION_BYTES_MAX: usize = 2_000;
 
-/// How often a value may cross each link in a run with faults: ahead of a failover, after it, and in a catch-up.
+/// How often a value may cross each link in a run with faults: once before a failover, once after it, and once more
+/// when a node catches up.
 const COPIES_MAX: usize = 3;
 
 /// The bytes per second and shard that a node may send to a peer, whatever the load.
@@ -26,13 +29,14 @@ const IDLE_BYTES_MAX: usize = 1_000;
 /// A one-time allowance per peer and shard, for the empty log slots and handshakes of switches, failovers and moves.
 const CONTROL_BYTES_MAX: usize = 100_000;
 
-/// The traffic since the cluster last converged and became idle.
+/// The traffic since the last `reset`.
 pub(super) struct Meter {
     since: Time,
     /// The rate of the shared medium, if any. All rates are in bytes per second.
     medium: Option<NonZeroU64>,
     /// The rate at which each node can send over all its links together.
     ports: Ports,
+    /// The lowest rate of any link, port or medium. `None` if none of them is limited.
     lowest_rate: Option<NonZeroU64>,
     /// The number of directed links times the number of shards.
     channels: usize,
@@ -98,6 +102,7 @@ impl Meter {
                 Bottleneck::Port(from),
                 send_time(self.ports.rate(from), bytes),
             );
+            // On Wi-Fi a packet may cross the medium more than once.
             let on_air = bytes * world.network.crossings(from, to);
             self.enqueue(world.now(), Bottleneck::Medium, send_time(self.medium, on_air));
             self.received[to] += bytes;
@@ -129,6 +134,8 @@ impl Meter {
         self.check_with(now, 0)
     }
 
+    /// Fails if the nodes have sent more than the sum of three allowances: `COPIES_MAX` copies of the load to each
+    /// peer, contention among the voters, and background traffic. The last includes `control_bytes` per link and shard.
     fn check_with(&self, now: Time, control_bytes: usize) -> Result<(), String> {
         let (time, needed) = (now.since(self.since), self.offered_bytes * self.peers());
         let idle = ((time.as_secs() as usize + 1) * IDLE_BYTES_MAX + control_bytes) * self.channels;

@@ -1,12 +1,12 @@
 //! Simulates large values on links of finite rate, and checks liveness (the checker `progress`).
 //!
-//! A script drives a `Cluster`, partitioned or not. `clients` validates the replies, which is easy because most keys
-//! are written only once. `links` builds the network, and `meter` counts the bytes on it. `random` generates the
-//! scripts of `quorumor simulate`.
+//! A *script* is a test that drives a `Cluster`, partitioned or not. The module `clients` validates the replies, which
+//! is easy because most keys are written only once. `links` builds the network, and `meter` counts the bytes on it.
+//! `random` generates the scripts of `quorumor simulate`.
 //!
 //! # What is checked
-//! A script keeps a majority connected. Time limits grow with the bytes of the clients' requests, and never with those
-//! that the nodes send, so wasted traffic cannot excuse a delay.
+//! Every script must keep a majority connected. The time limits of the checks grow with the bytes that clients have
+//! requested. They never grow with the bytes that the nodes send, so a node cannot gain time by wasting traffic.
 //! - Each request at a healthy node succeeds. During an overload, and at a returning node, it may be refused. In
 //!   eventual mode, a write that was routed to a failing node may end in `UNKNOWN`.
 //! - Mode switches finish and returning nodes catch up. Every replica then has the acknowledged writes and no refused

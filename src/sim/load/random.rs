@@ -1,12 +1,14 @@
-//! Random scripts: the scenarios `pictures` and `shards-pictures` of `quorumor simulate`. A *picture* is a large value.
+//! Random runs with large values: the scenarios `pictures` and `shards-pictures` of `quorumor simulate`. A *picture* is
+//! a large value. A failed check is returned as a `Fault`.
 //!
 //! A seed determines the links, the size of a picture, and a few *episodes*, such as a failover or an overload. Every
-//! node has clients with small requests during an episode, and the cluster must converge after it. A failed check is
-//! returned as a `Fault`.
+//! node has clients with small requests during an episode, and the cluster must converge after it.
 //!
-//! Some runs then have an outage during a steady stream of pictures. Odd seeds end with the failure of a node that
-//! receives a picture, and may have to forward it. In half of the odd seeds the rate applies to each node's uplink, and
-//! one node's rate is drawn separately.
+//! Two more episodes may follow. In some runs, the primary is cut off while a client writes one picture after another.
+//! And with an odd seed, a node fails while it receives a picture that it may have to forward to the other receivers.
+//!
+//! Half of the odd seeds limit the rate of each node's uplink, and give one node a rate of its own. All other seeds
+//! limit the rate of each link, or of a medium that all nodes use.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -29,21 +31,21 @@ const MS: Duration = Duration::from_millis(1);
 
 const EPISODES: usize = 3;
 
-/// In Mbit/s.
+/// The rates from which a run draws, in Mbit/s.
 const RATES: [u32; 7] = [5, 10, 20, 20, 50, 100, 1_000];
 
 /// The largest sizes are rare, because a run's cost is proportional to its bytes.
 const PICTURE_BYTES: [usize; 10] =
     [100, 2_000, 20_000, 20_000, 60_000, 200_000, 200_000, 1_000_000, 3_000_000, 5_000_000];
 
-/// Bounds on the writes of a burst, or of a laptop while it is away. Two writes are always allowed.
+/// Limits on how much is written in an overload, or by a node while it is cut off. Two writes are always allowed.
 const BURST_BYTES_MAX: usize = 6_000_000;
 const BURST_WRITES_MAX: usize = 1_000;
 
-/// The size of each picture in a steady stream.
+/// The size of each picture in `outage_in_stream`, where a client writes a steady stream of them.
 const STREAM_BYTES: usize = 1_000_000;
-/// How many milliseconds the stream runs before an outage. The range straddles the log's first truncation, after about
-/// 10 s.
+/// How many milliseconds the stream runs before the outage. The log is first truncated after about 10 s, so the outage
+/// comes before that in some runs and after it in others.
 const STREAM_LEAD_MS: Range<u32> = 5_000..12_000;
 
 /// Random loads on one layout.
@@ -78,10 +80,10 @@ struct Script {
     nodes: usize,
     mode: Mode,
     picture_bytes: usize,
-    /// Whether the run may have an outage during a stream. Below wire level 26 it may not, because a voter there loses
-    /// the replies in the log slots that it skips.
+    /// Whether the run may include `outage_in_stream`. Below wire level 26 it may not: a voter that returns from the
+    /// outage skips log slots, and at those levels loses the replies to its clients' requests in them.
     may_stream: bool,
-    /// Whether the run ends with `forwarder_fault`.
+    /// Whether the run ends with `fail_forwarder`.
     loses_forwarder: bool,
     /// Whether a random node's links get extra delay in each episode.
     varies_delays: bool,
@@ -93,7 +95,8 @@ impl Scenario {
         SCENARIOS.iter().find(|scenario| scenario.name == name).copied()
     }
 
-    /// Runs one seed. `nodes` is raised to 3, and by default drawn from the seed; `story` receives the trace.
+    /// Runs one seed. `nodes` is the cluster size, which is raised to at least 3. Without it, the size is drawn from
+    /// the seed. `story` receives the trace.
     pub fn run(&self, seed: u64, nodes: Option<usize>, story: Option<&mut Story>) -> Verdict {
         let mut rng = fastrand::Rng::with_seed(seed ^ XxHash3_64::oneshot(self.name.as_bytes()));
         // Drawn even if it is not used, so that a replay with `--nodes` is the same run.
@@ -125,6 +128,8 @@ impl Scenario {
     }
 }
 
+/// Draws a network in which one rate limits each link, or all links together. Some of these networks are wireless, and
+/// some have one slow node.
 fn draw_links(rng: &mut fastrand::Rng, nodes: usize) -> Links {
     let rate = RATES[rng.usize(..RATES.len())];
     let links = if rng.bool() { Links::shared(rate) } else { Links::switched(rate) };
@@ -135,11 +140,14 @@ fn draw_links(rng: &mut fastrand::Rng, nodes: usize) -> Links {
     }
 }
 
+/// Draws a network that limits each node's uplink. One node's rate is drawn separately.
 fn draw_ports(rng: &mut fastrand::Rng, nodes: usize) -> Links {
     let [rate, other] = [(); 2].map(|()| RATES[rng.usize(..RATES.len())]);
     Links::ports(rate).with_port(rng.usize(..nodes), other)
 }
 
+// The episodes use two methods of `Cluster` throughout. `pass` runs the simulation for a given time. `settle` stops the
+// clients, waits for convergence and checks the data.
 impl Script {
     fn run(&mut self) -> Result<(), Fault> {
         self.cluster.form(self.mode)?;
@@ -169,8 +177,8 @@ impl Script {
         Ok(())
     }
 
-    /// Fails a receiver while the first copy of a picture is being sent. The others must get the picture before that
-    /// node returns, even if it was to forward the picture to them.
+    /// Fails a receiver of a picture, within the time that the writer needs to send one copy. The other receivers must
+    /// get the picture before that node returns, even if it was to forward a stripe to them.
     fn forwarder_fault(&mut self) -> Result<(), Fault> {
         self.picture_bytes = self.picture_bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
         self.begin_episode("a forwarder's fault");
@@ -189,7 +197,8 @@ impl Script {
         self.cluster.bring_back(failing_node)
     }
 
-    /// The primary loses its network for a few seconds. Its clients' requests must end while the stream goes on.
+    /// Cuts off the primary for a few seconds, while a client at another node writes one picture after another. The
+    /// primary's own clients must get their replies although that stream goes on.
     fn outage_in_stream(&mut self) -> Result<(), Fault> {
         self.switch(Mode::Strong)?;
         self.cluster.settle()?;
@@ -264,7 +273,7 @@ impl Script {
         self.cluster.pass(1_000 * MS + self.cluster.transfer_time(writes * self.picture_bytes))
     }
 
-    /// Clients offer 10 times what the links carry.
+    /// Clients write pictures 10 times as fast as the links can carry them.
     fn overload(&mut self) -> Result<(), Fault> {
         let writes = self.draw_burst_length();
         self.begin_episode(&format!("a burst of {writes} writes"));
@@ -290,7 +299,7 @@ impl Script {
         }
     }
 
-    /// Sends a picture, and returns at a random point of its transfer.
+    /// Writes a picture at a random node, and returns at a random point of its transfer.
     fn post(&mut self) -> Result<Key, Fault> {
         let key = self.cluster.set(self.rng.usize(..self.nodes), self.picture_bytes)?;
         self.cluster.pass(

@@ -33,7 +33,7 @@ impl Trace {
         self.lines.push((now, format!("  {line}")));
     }
 
-    /// Records a node's notable events and large messages of the last step.
+    /// Records the notable events and large messages that a node's last input has produced.
     pub(super) fn observe(&mut self, world: &World, node: usize) {
         for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.sources) {
             // `Rebuilding` and `Rebuilt` are the start and the end of a resync.

@@ -1,6 +1,6 @@
 //! The clients of a simulated partitioned cluster, each of which sends one pipeline after another.
 //!
-//! A key's prefix says how it is used.
+//! A key's prefix says how the clients use it, so that the checkers know which replies to expect.
 
 use crate::protocol::wire::outcome::Token;
 use crate::sim::defect::Defect;
@@ -24,7 +24,7 @@ pub(super) const PRELOADED_KEYS: usize = 16;
 const OWN_KEYS: usize = 4;
 const SHARED_KEYS: usize = 6;
 
-/// One action on one key; a read of several is an `MGET`.
+/// An action with its keys. Only a read may have several keys, and is then sent as an `MGET`.
 pub(super) type Request = (Vec<String>, Action);
 
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ impl Clients {
         world.still_runs(node, incarnation).then_some(node)
     }
 
-    /// Draws a pipeline. No two writes have the same value.
+    /// Generates a random pipeline. No two writes have the same value.
     pub(super) fn random_pipeline(&self, client: usize, rng: &mut fastrand::Rng) -> Vec<Request> {
         let own = format!("{OWN}{client}.{}", rng.usize(..OWN_KEYS));
         let length = if rng.bool() { 1 } else { rng.usize(2..7) };

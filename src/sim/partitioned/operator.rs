@@ -40,8 +40,8 @@ pub(super) struct Operator {
 enum Departure {
     /// Its replicas are being moved away.
     Draining,
-    /// The node left the control shard at `since`. Since `known_since` it has had no vote there, and all others have
-    /// known of its departure.
+    /// The node asked to leave the control shard at `since`. `known_since` is the time from which it has had no vote
+    /// there and all other nodes have known that it left, or `None` while that is not so.
     Left { since: Time, known_since: Option<Time> },
 }
 
@@ -98,8 +98,8 @@ impl Operator {
     }
 }
 
-/// Asks `node` to begin a switch. With an even seed, it first makes the checks of `quorumor mode`. An odd seed skips
-/// them, as a changed `--consistency` flag does.
+/// Asks `node` to begin a switch. In a simulation with an even seed, this first makes the checks of `quorumor mode`.
+/// With an odd seed it ignores them, as a changed `--consistency` flag does.
 fn switch(world: &mut World, node: usize, order: &SwitchOrder) {
     let Some((overview, reports)) = collect_status(world, node) else { return };
     let is_possible = switching::refusal(&overview, order).is_none()
@@ -124,6 +124,7 @@ impl Departure {
                     *self = Self::Left { since: now, known_since: None };
                 }
             }
+            // The table does not mark the node as draining yet.
             Self::Draining => {
                 let Some((overview, _)) = collect_status(world, node) else { return false };
                 world.with_host(node, |host| {

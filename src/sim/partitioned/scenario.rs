@@ -207,7 +207,8 @@ impl Scenario {
         setup.draw_wrong_clock(plan);
         setup.draw_delays(plan);
         if *starts_unformed {
-            // Two seed nodes on different sides of a cut could each start a cluster, so use only one.
+            // Seed nodes are the ones that new nodes dial. Two of them on different sides of a cut could each start a
+            // cluster, so use only one.
             setup.seed_nodes = 1;
         }
         builder.script

@@ -20,13 +20,13 @@ pub(super) struct Script {
     pub(super) layout: Layout,
     /// The operator's goals, each with the time at which it is given.
     pub(super) orders: Vec<(Duration, OperatorOrder)>,
-    /// The probability that a step of a move is followed by a crash of one of the shard's nodes.
+    /// The probability that one of a shard's nodes crashes right after a move of that shard has advanced.
     pub(super) move_crash_probability: f64,
     /// Whether the load and the faults begin before the cluster has formed.
     pub(super) starts_unformed: bool,
 }
 
-/// A goal for the simulated operator. Unlike a plan's `Act`, it may take many commands.
+/// A goal for the simulated operator. A plan's `Act` is a single event, whereas reaching a goal may take many commands.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum OperatorOrder {
     /// Drains a node and then stops it.

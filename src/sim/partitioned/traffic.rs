@@ -108,6 +108,7 @@ fn plan_table(nodes: usize, layout: Layout) -> StoredTable {
     stored.table.nodes.extend(up.iter().map(|node| (*node, NodeEntry::default())));
     planner::plan(&mut stored.table, layout, &up);
     for placement in &mut stored.table.shards {
+        // The shard takes requests, and has reached the table's mode.
         (placement.is_open, placement.is_settled) = (true, true);
     }
     stored

@@ -1,8 +1,12 @@
 //! Runs one script on a partitioned cluster: forms and preloads the cluster, applies load and faults, waits until it is
 //! at rest (converged, with no move or switch pending), reads every key and checks the results.
 //!
-//! The generic `Trial` runs the world and calls the hooks of `PartitionedChecker`, which it holds in its field
-//! `checks`. A checker's `Violation` is returned as a `Fault`.
+//! Besides the clients there is a simulated operator. It carries out the script's *orders*, such as retiring a node or
+//! switching the mode, and polls the cluster's status.
+//!
+//! The generic `Trial` runs the world, one step (one event) at a time. It calls the hooks of `PartitionedChecker`,
+//! which is its field `checks`. A check that fails returns a `Violation`, the checker's name and a description, which
+//! `to_fault` turns into the trial's `Fault`.
 
 mod trace;
 
@@ -46,7 +50,8 @@ use crate::sim::world::{World, number_of};
 /// How often the operator acts, and how often the trial checks whether the cluster is at rest.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time limit for coming to rest. It allows for several campaigns for primary, and the pauses between resyncs.
+/// The time limit for coming to rest. It allows for several attempts by voters to become primary, and for the pauses
+/// between resyncs.
 const TIMEOUT: Duration = Duration::from_secs(150);
 
 /// The longest pause of a client between pipelines.
@@ -61,9 +66,10 @@ struct PartitionedChecker<'a> {
     script: &'a Script,
     rng: fastrand::Rng,
     clients: Clients,
-    /// The next pipeline, if it is not to be a random one.
+    /// The requests that the next client sends instead of a random pipeline: the preload, or the final reads.
     queued: Option<Vec<Request>>,
-    /// For each node, the incarnation to which its latest client is connected. A restarted node gets a new client.
+    /// For each node, the incarnation in which it last got a client. A crash ends a node's connections, so each new
+    /// incarnation gets a new client.
     client_incarnations: BTreeMap<usize, u32>,
     operator: Operator,
     /// The newest table that any node has seen.
@@ -71,9 +77,11 @@ struct PartitionedChecker<'a> {
     /// Whether clients are busy and faults may happen.
     is_under_load: bool,
     status_checker: StatusChecker,
-    /// Each replica's version vector when it left its roster, by node and shard.
+    /// Each replica's version vector when it left its roster, by node and shard. The remaining replicas must have these
+    /// writes before it is deleted.
     vectors_at_leave: BTreeMap<(usize, ShardId), VersionVector>,
-    /// The version vectors of a node that crashes in this step, if it may lose acknowledged writes.
+    /// If a node crashes in this step and may lose acknowledged writes: its replicas' version vectors just before the
+    /// crash.
     crashed_vectors: Vec<(ShardId, VersionVector)>,
     /// The last mode that all shards reached, and how often it has changed.
     mode: Option<Mode>,
@@ -148,7 +156,8 @@ impl TrialChecker for PartitionedChecker<'_> {
 }
 
 impl PartitionedChecker<'_> {
-    /// Records that a node is about to crash. `observe` then finds the writes whose last copy it had.
+    /// Records that a node is about to crash. After the step, `observe` marks the writes of which it had the last copy
+    /// as lost.
     fn on_crash(&mut self, world: &World, node: usize, may_lose_writes: bool) {
         let shards = world
             .host(node)
@@ -191,6 +200,8 @@ impl Trial<'_, PartitionedChecker<'_>> {
         let begin = self.world.now();
         self.checks.is_under_load = true;
         self.world.begin_load(begin.since(Time::START));
+        // These three are extra clients, each with checks of its own: one appends to a Redis stream, one tests strong
+        // mode's guarantees on locks and given-up writes, and one tests the order within pipelines.
         self.streams.start(&mut self.world);
         GuaranteeChecker::start(&mut self.world);
         self.pipelines.start(&mut self.world);
@@ -199,7 +210,8 @@ impl Trial<'_, PartitionedChecker<'_>> {
         }
         self.run_until(self.world.faults_end())?;
         self.checks.is_under_load = false;
-        // A wrong reply is reported before a failure to come to rest, which it may explain.
+        // If the cluster does not come to rest, a wrong reply may be the cause. So check the replies before reporting
+        // that.
         let rest_result = self.wait_until(Self::check_rest);
         replies::check(script, &self.checks.clients.records).map_err(|it| self.to_fault(it))?;
         rest_result?;
@@ -261,8 +273,9 @@ impl Trial<'_, PartitionedChecker<'_>> {
         }
     }
 
-    /// Checks the final reads, which begin at the record `first_final_read`, and the Redis stream that `sim::streams`
-    /// appends to.
+    /// Runs the checks at the end of the trial. They examine the final reads, which begin at the request with the index
+    /// `first_final_read`, all replies, and each serving replica's copy of the Redis stream that `sim::streams` appends
+    /// to.
     fn check_outcome(&mut self, first_final_read: usize) -> Result<(), Violation> {
         let (world, PartitionedChecker { script, clients, latest_table, .. }) =
             (&self.world, &mut self.checks);
@@ -280,7 +293,8 @@ impl Trial<'_, PartitionedChecker<'_>> {
         self.fault(None, checker, what)
     }
 
-    /// Lets the operator repeat its commands, stops the nodes that have left, and checks one node's status.
+    /// Lets the operator repeat the commands that have not taken effect yet, stops the nodes that have left, and checks
+    /// the status that one remaining member reports.
     fn poll_operator(&mut self) -> Result<(), Violation> {
         let nodes = 0..self.world.plan().nodes;
         // Other nodes may dial a node once it has durably joined the cluster.
@@ -320,7 +334,8 @@ impl Trial<'_, PartitionedChecker<'_>> {
         }
     }
 
-    /// Processes the results of a step: lost writes, restarted nodes, replies, new tables and deleted replicas.
+    /// Processes the results of a step. It marks the writes that a crash has lost, connects clients to restarted nodes,
+    /// and handles replies, new placement tables and deleted replicas.
     fn observe(&mut self, replies: Vec<(Token, ClientReply)>) -> Result<(), Violation> {
         let (world, checker) = (&mut self.world, &mut self.checks);
         let crashed_vectors = std::mem::take(&mut checker.crashed_vectors);
@@ -403,7 +418,8 @@ impl Trial<'_, PartitionedChecker<'_>> {
         )
     }
 
-    /// Records a placement table if it is new, and may schedule a crash at a node of a shard that the table moves.
+    /// Records a placement table if it is new, and counts a completed mode switch. If the table advances a shard's
+    /// move, this may schedule a crash of one of that shard's nodes, to test that step of the move.
     fn on_table(&mut self, stored: Arc<StoredTable>) -> Result<(), Violation> {
         if stored.table.version <= self.checks.latest_table.table.version {
             return Ok(());

@@ -1,7 +1,8 @@
 //! Scenarios that try to resurrect deleted data: by absence, retirement, old copies of disks and resyncs.
 //!
-//! Each free function draws the scenario of that name in `SCENARIOS`. `settings.interval` is the time between a node's
-//! anti-entropy rounds, and `detection` how long a cut link takes to time out.
+//! Each free function draws a random plan for the scenario of that name in `SCENARIOS`. `settings.interval` is the time
+//! between a node's anti-entropy rounds, and `detection` how long a cut link takes to time out. `faults_end` is when
+//! the requests and injected failures stop. A *split* is a network partition, and a *flap* a cut of a single link.
 
 use super::{Load, MS, PlanBuilder};
 use crate::protocol::config::Durability;
@@ -188,8 +189,8 @@ impl PlanBuilder {
         times.sort_unstable();
         let [copied_at, restored_at, others_restart_at, healed_at] = times[..] else { return };
         self.act(copied_at, Act::Copy(node));
-        // With a restart here, the writes after the copy belong to a new incarnation. Without one they belong to the
-        // incarnation that the copy records.
+        // With a restart here, the writes that the node will lose have a new origin, which the copy does not know.
+        // Without one, they continue the origin that the copy records.
         if self.rng.bool() {
             self.stop_then(copied_at, node, Act::Restart(node));
         }

@@ -4,8 +4,9 @@
 //! linearizability checker supports; see `sim::strong_check`. In scenarios that switch, each key without a TTL is
 //! written once or through one node only, and a write that was acknowledged in either mode must survive.
 //!
-//! Some acts have short names: `Ask` sends a client's requests, `Rebuild` starts a resync, `BringBack` replaces a disk
-//! by an earlier `Copy`, and `Go` stops a node after its `Leave`.
+//! A scenario's `draw` function builds one random plan. Some of a plan's acts have short names: `Ask` sends a client's
+//! requests, `Rebuild` starts a resync, `Wipe` empties a disk, `BringBack` replaces a disk by an earlier `Copy`, and
+//! `Go` stops a node after its `Leave`.
 
 use std::time::Duration;
 
@@ -129,7 +130,8 @@ impl PlanBuilder {
         self.plan.nodes = self.nodes_wanted.unwrap_or(voters + non_voters);
         let voters = voters.min(self.plan.nodes);
         let settings = &mut self.plan.settings;
-        // `is_judged` requires the whole history to be linearizable. `set_up_in_either_mode` turns it off.
+        // `starts` makes the cluster start in strong mode. `is_judged` makes the checkers require the whole history to
+        // be linearizable, so `set_up_in_either_mode` turns it off for clusters that switch.
         settings.strong = Some(StrongSettings { starts, voters, is_judged: starts });
         settings.durability =
             if self.rng.bool() { Durability::Always } else { Durability::Interval };
@@ -274,7 +276,8 @@ fn log(builder: &mut PlanBuilder) {
     }
 }
 
-/// A history of one key that is too long for the linearizability search, and needs the zone algorithm.
+/// Thousands of requests on one key. That history is too long for the checker's general search, and exercises its
+/// faster algorithm for unique values (`linearizable::zones`).
 fn log_long(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Strong);
     builder.plan.encode = false;
@@ -292,8 +295,8 @@ fn log_long(builder: &mut PlanBuilder) {
     builder.add_restarts(restarts);
 }
 
-/// Bursts of writes at one node. Slots then commit back to back, so the primary asks only a majority of the voters.
-/// In each burst one or two nodes crash, and reads at random nodes follow.
+/// Bursts of writes at one node. Log slots then commit back to back, which makes the primary contact only a majority of
+/// the voters (`strong::batching`). In each burst one or two nodes crash, and reads at random nodes follow.
 fn log_busy(builder: &mut PlanBuilder) {
     const WRITES: u32 = 300;
     const PAUSE: Duration = Duration::from_micros(500);
@@ -511,8 +514,9 @@ fn voters_brief(builder: &mut PlanBuilder) {
     builder.set_up_brief_run();
     let (at, loss) = (builder.random_time(), LOSSES[builder.rng.usize(..3)]);
     builder.add_voter_loss(at, loss);
-    // A node learns that its disk is old only from peers that it reaches, so that case gets no other fault. The other
-    // cases get no resync: with a second voter out of service, the remaining ones would not be a majority.
+    // A node learns that its disk is old only from peers that it reaches, so `OldDisk` gets no other fault. The other
+    // two kinds of loss get further faults, but never a resync: that would take a second voter out of service, and the
+    // remaining ones would not be a majority.
     let faults = if loss == VoterLoss::OldDisk { 0 } else { builder.rng.usize(..4) };
     for _ in 0..faults {
         match builder.rng.usize(..5) {
@@ -528,7 +532,7 @@ fn voters_brief(builder: &mut PlanBuilder) {
                     builder.act(at, Act::Restart(node));
                 }
             }
-            // Kinds 0 to 2 leave out the resync.
+            // `kind % 3` excludes kind 3, the resync.
             kind => builder.add_common_fault(kind % 3),
         }
     }

@@ -4,8 +4,9 @@
 //! and possibly further switches.
 //!
 //! The time of a switch's step is not known in advance, so most faults are added as *triggers* (`Turn`s; see
-//! [`turns`](crate::sim::turns)). A trigger fires on a message of its `Step`, and its acts' times count from then. In
-//! those acts, node 0 means the participant that the trigger selects (`Whom`).
+//! [`turns`](crate::sim::turns)). A trigger is a list of acts that begins when a message of a given `Step` arrives, and
+//! the acts' times count from then. Its `Whom` selects a participant of the switch, such as the primary. In the acts,
+//! node 0 means that participant, node 1 the next node, and so on.
 
 use std::time::Duration;
 
@@ -239,7 +240,8 @@ fn answers(builder: &mut PlanBuilder) {
     builder.add_more_switches();
 }
 
-/// A write with a huge Lamport counter arrives (`Act::Tell`). Writes of the next epoch to its key must still win.
+/// A delayed write with a huge Lamport counter arrives (`Act::Tell`) for the key `late`. Writes of the next epoch to
+/// that key must still win.
 fn counter(builder: &mut PlanBuilder) {
     builder.set_up_switch();
     let (at, node, counter) =
@@ -347,8 +349,8 @@ fn members(builder: &mut PlanBuilder) {
     builder.act(Duration::ZERO, Act::Crash(joiner));
     builder.act(Duration::ZERO, Act::Wipe(joiner));
     let step = builder.random_step();
-    // The joiner's number relative to the trigger is not known, so restart every node. That affects only those that are
-    // down.
+    // A trigger's acts number the nodes relative to a participant, so the joiner's number is not known. Restart every
+    // node instead, which affects only those that are down.
     let acts = (0..=joiner).map(|node| (MS * builder.rng.u32(..50), Act::Restart(node))).collect();
     builder.add_trigger(step, Whom::Member, acts);
     if builder.rng.bool() {

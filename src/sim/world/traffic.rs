@@ -38,7 +38,7 @@ impl World {
             let body = offer.unwrap_or_else(|| MessageBody::Routed(Arc::new(frame.into())));
             self.routed.messages += 1;
             self.routed.bytes += body.bytes() as u64;
-            // The server sends routed messages on the QUIC stream of votes, too.
+            // Use the lane of consensus votes, as the server does for routed messages.
             self.send(from, to, Lane::Vote, body);
         }
     }
@@ -90,7 +90,8 @@ impl World {
     fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<MessageBody> {
         let host = self.host(from).filter(|_| self.nodes[from].connections[to] != 0)?;
         let transfers = &host.transfers;
-        // After `assume_links`, the transfers of a large world know no links yet, so register this one here.
+        // To start quickly, a large world connects its nodes without telling their transfers (`assume_links`). So
+        // register the link here, before it is used.
         transfers.link_up(
             id_of(to),
             self.setup.link(&self.plan.wires, self.network.round_trip(from, to)),
@@ -194,7 +195,8 @@ impl World {
         let mut first = None;
         for message in arrived {
             let (from, frame) = (number_of(message.from), message.restore());
-            // Routed messages have a prefix that no replication message can have, so they fail to decode here.
+            // A transfer carries either a replication message or a routed one. A routed message has a prefix that no
+            // replication message can have, so it fails to decode here.
             let event = match codec::decode(&frame) {
                 Ok(envelope) => self.message_event(from, to, envelope),
                 Err(_) => SimEvent::Routed { from, to, frame: Arc::new(frame) },

@@ -16,8 +16,8 @@ use crate::sim::world::{World, number_of};
 /// Checks that `replica` may be deleted: it has no orphans, enough other replicas serve according to `table`, and each
 /// of them has a durable copy of its writes. Replicas that are resyncing, or whose node is gone, are not examined.
 ///
-/// `required` is the replica's vector when it left the roster. Only those writes count, because any later ones came
-/// from replicas that stay.
+/// `records` are the clients' operations. `required` is the replica's vector from when it left the roster. Only the
+/// writes in that vector must have copies, because the replica got any later ones from replicas that stay.
 pub(in crate::sim::partitioned) fn check_deletion(
     world: &World,
     layout: Layout,
@@ -40,6 +40,7 @@ pub(in crate::sim::partitioned) fn check_deletion(
         return fail(format!("while only {} other replicas serve", serving.len()));
     }
     for node in serving.into_iter().filter(|node| !world.is_gone(*node)) {
+        // This is the replica that `node` would recover from its disk.
         let copy = world.durable_copy(node, id);
         // Skip a resyncing replica (`is_filling`). It has set its cells aside, so its vector does not include them.
         if copy.as_ref().is_some_and(Shard::is_filling) {
@@ -56,8 +57,8 @@ pub(in crate::sim::partitioned) fn check_deletion(
     Ok(())
 }
 
-/// Marks the writes of eventual mode whose last copy a crash has lost. `crashed_vectors` has the version vectors that
-/// the node's replicas had just before it.
+/// Marks the writes of eventual mode whose last copy a node's crash has lost. `crashed_vectors` has the version vectors
+/// that the node's replicas had just before the crash.
 pub(in crate::sim::partitioned) fn mark_lost_writes(
     world: &World,
     layout: Layout,
@@ -66,6 +67,7 @@ pub(in crate::sim::partitioned) fn mark_lost_writes(
 ) {
     for (id, vector) in crashed_vectors {
         let seen_dots = |shard: &Shard| (shard.vector().clone(), shard.state().fold().cloned());
+        // The copies that remain are in the memory of the running nodes, and on the disks of the others.
         let others: Vec<_> = (0..world.plan().nodes)
             .filter_map(|node| match world.host(node) {
                 Some(host) => host.shard(id).map(seen_dots),
@@ -76,6 +78,7 @@ pub(in crate::sim::partitioned) fn mark_lost_writes(
             let is_eventual = record.written.is_some_and(|(stamp, _)| stamp.epoch.0 % 2 == 0);
             let is_last_copy = |dot| {
                 !others.iter().any(|(vector, fold)| {
+                    // A fold removes finished origins from the vector, so their dots are looked up in the fold.
                     vector.contains(dot) || fold.as_ref().is_some_and(|it| it.holds(dot))
                 })
             };
@@ -85,7 +88,7 @@ pub(in crate::sim::partitioned) fn mark_lost_writes(
     }
 }
 
-/// Checks that each node which a new table drops was retired or told to leave by the operator.
+/// Checks that the operator has retired, or told to leave, each node that is in the table `before` but not `after`.
 pub(in crate::sim::partitioned) fn check_dropped_nodes(
     before: &Table,
     after: &Table,
@@ -99,8 +102,10 @@ pub(in crate::sim::partitioned) fn check_dropped_nodes(
 }
 
 /// Whether `copy` has `write`, or a write that supersedes it. The second case is needed because `copy` was recovered
-/// from a journal, which need not name the dot of a superseded write. An increment is superseded by a later one of the
-/// same origin and key, because that origin's count includes both.
+/// from a journal, which need not contain the dot of a superseded write.
+///
+/// A `SET` or `DEL` is superseded by a greater stamp for its key. An increment is superseded by a later one of the same
+/// origin and key, because that origin's count includes both.
 fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
     let Some((stamp, dot)) = write.written else { return false };
     let holds = |dot| copy.vector().contains(dot) || copy.state().fold_holds(dot);
@@ -116,7 +121,7 @@ fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
     holds(dot) || write.key().starts_with(COUNTER) && records.iter().any(is_later_held_increment)
 }
 
-/// The dot of a write, if a replica of `shard` with this vector holds it.
+/// Returns the dot of the write in `record`, if its key belongs to `shard` and `vector` contains that dot.
 fn held_dot(
     layout: Layout,
     shard: ShardId,

@@ -15,7 +15,7 @@
 //! | counter | a counter has each acknowledged increment once, and no refused one | `outcome` |
 //! | stream | a stream has each acknowledged entry once, in order | `sim::streams` |
 //! | lost-update | in strong mode, two read-then-write transactions never store the same value | `sim::pipelines` |
-//! | past, lease | a settled write never takes effect later, and a lock lasts its whole TTL | `sim::guarantees` |
+//! | past, lease | an unconfirmed write cannot apply arbitrarily late; a lock lasts its TTL | `sim::guarantees` |
 //! | copies | a replica is deleted only if it has no orphans and all serving replicas have its writes | `copies` |
 //! | suspicion | a node that is merely suspected down is never removed from the placement table | `copies` |
 //! | tolerance | whenever `quorumor shards` reports rest, every shard has all its copies and voters | `status` |

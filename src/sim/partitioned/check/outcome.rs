@@ -1,11 +1,13 @@
 //! Checks a partitioned cluster's final data against the acknowledged writes.
+//!
+//! A `Violation` begins with the name of the checker that failed, such as "kept". `mod.rs` lists these names.
 
 use super::Violation;
 use crate::sim::linearizable::{Action, Answer};
 use crate::sim::partitioned::clients::{COUNTER, DELETE_ONLY};
 use crate::sim::records::{Orphans, Record, by_key};
 
-/// Whether the write must have taken effect.
+/// Whether the write must have taken effect: it was acknowledged, and neither a crash nor an orphan excuses its loss.
 fn must_survive(record: &Record, orphans: &Orphans) -> bool {
     record.is_acknowledged() && !record.is_lost_in_crash && !orphans.explains_absence_of(record)
 }
@@ -22,6 +24,7 @@ pub(in crate::sim::partitioned) fn check(
     let mut reads: Vec<_> = records[first_final_read..].iter().collect();
     reads.sort_by_key(|read| read.key().starts_with(COUNTER));
     for read in reads {
+        // A cluster at rest must answer every read.
         let Some(shown) = read.read_value() else { return Err(("rest", read.to_string())) };
         let history = keys.get(read.key()).map_or(&[][..], Vec::as_slice);
         if read.key().starts_with(COUNTER) {
@@ -67,8 +70,8 @@ fn check_register(
     {
         return Err(("resurrection", format!("{read}, after {delete}")));
     }
-    // `winner` is the greatest write that must survive. The value may also be that of a greater write, of a write with
-    // an unknown outcome, or of an orphan.
+    // `winner` is the write with the greatest stamp among those that must survive. The final value may come from it, or
+    // from a write that may or may not survive: one with a greater stamp, one with an unknown outcome, or an orphan.
     let winner =
         certain().filter(|record| record.written.is_some()).max_by_key(|record| stamp(record));
     let may_win = |record: &Record| {

@@ -10,8 +10,8 @@ use crate::sim::records::{Record, Records, by_key};
 /// The limit on linearizability search steps for one key. A key that needs more is undecided, and passes.
 const SEARCH_BUDGET: Budget = Budget { steps: 50_000 };
 
-/// Checks all replies so far. A key's prefix says how it is used: `READ_ONLY` keys are set once before the faults, and
-/// each `OWN` key belongs to one client.
+/// Checks all replies so far. `script` describes the run and its faults. A key's prefix says how it is used:
+/// `READ_ONLY` keys are set once before the faults, and each `OWN` key belongs to one client.
 pub(in crate::sim::partitioned) fn check(
     script: &Script,
     records: &Records,

@@ -62,6 +62,7 @@ impl StatusChecker {
                     | Trouble::AwaitingVoter
             )
         });
+        // If the control shard has no quorum, the table cannot change, which explains every stall.
         let is_explained = |id: ShardId| {
             !overview.has_quorum || troubles.values().any(|shards| shards.contains(&id))
         };
