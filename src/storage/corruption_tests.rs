@@ -7,6 +7,9 @@
 //! Each record is stored in a *frame*, whose header says up to which offset the file was synced when the frame was
 //! written. A frame thereby *vouches* for the records before that offset: if one of them is unreadable, that is damage,
 //! and not a write that a power failure has torn.
+//!
+//! Recovery has two modes. A normal start fails on damage. *Salvage* (`--salvage`) skips the damaged parts, and reports
+//! them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -110,7 +113,8 @@ fn is_segment(path: &Path) -> bool {
 /// Returns the offset of the record that contains `byte` in an intact file, or 0 within the file header.
 fn record_at(sample: &Sample, path: &Path, byte: usize) -> u64 {
     let file = &sample.files[path];
-    // A file with an extension is a blob, whose damage is always reported at offset 0.
+    // A file with an extension, such as `journal.blob`, is a *blob*: a small file that is read as a whole. Its damage
+    // is always reported at offset 0.
     if byte < FILE_HEADER_BYTES || path.extension().is_some() {
         return 0;
     }
@@ -381,6 +385,7 @@ fn any_subset_of_unsynced_sectors_may_be_lost() {
         }
         let (found, scan) = scan_records(&file, &segment);
         assert!(records.starts_with(&found) && found.len() >= synced.len(), "{subset:b}");
+        // `Open` means that the records end cleanly, and `Torn` that an unsynced write is incomplete.
         assert!(matches!(scan.ending, Ending::Open | Ending::Torn), "{subset:b} {scan:?}");
         torn += usize::from(scan.ending == Ending::Torn);
     }

@@ -246,8 +246,8 @@ pub(super) struct FileHeader {
     /// The id of the data directory, or a backup's random id.
     pub(super) directory: [u8; 16],
     pub(super) number: u64,
-    /// Whether records were discarded just before this segment. Recovery ignores it and all later segments until a
-    /// snapshot covers that gap.
+    /// Whether records were discarded just before this segment. Recovery then ignores this segment and all later ones,
+    /// until a snapshot has made up for the missing records.
     pub(super) after_gap: bool,
     /// The file's preallocated length, or 0 if not recorded.
     pub(super) length: u64,

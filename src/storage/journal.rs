@@ -21,12 +21,13 @@
 //!
 //! In `Full`, `Failed` and `Closed`, appended records are discarded and counted. Consecutive discarded records are a
 //! *gap*, and recovery cannot use the records after it. So in `CatchingUp` records are written, but none counts as
-//! durable until a snapshot covers the gap. Then all do, including the discarded ones, because the snapshot contains
-//! their effects. A journal that was opened on a full disk and has discarded nothing goes from `Full` straight to
-//! `Open`.
+//! durable until a snapshot that began after the gap is complete. Then all do, including the discarded ones, because
+//! the snapshot contains their effects. A journal that was opened on a full disk and has discarded nothing goes from
+//! `Full` straight to `Open`.
 //!
 //! The *gap count* rises whenever a journal that was writing records starts to discard them. A snapshot notes it at its
-//! start. If the count has changed by its end, the snapshot does not cover the last gap.
+//! start. If the count has changed by the snapshot's end, the snapshot may lack the effects of the newly discarded
+//! records, and another one is needed.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -160,7 +161,8 @@ pub(super) struct Shared {
     pub(super) segment_begun: Event,
     /// The position up to which records are durable.
     pub(super) durable: AtomicU64,
-    /// The position up to which records are synced. Unlike `durable`, it also advances after a gap.
+    /// The position up to which the written records are synced to disk. After a gap it runs ahead of `durable`, because
+    /// recovery could not use those records yet.
     pub(super) synced: AtomicU64,
     pub(super) counters: Counters,
 }

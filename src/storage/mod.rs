@@ -25,14 +25,14 @@
 //!
 //! # When the disk is full
 //!
-//! Segments are preallocated with zeros, so a full disk is detected when the next one is created. Only on a
-//! copy-on-write file system can it happen in the middle of a record. From then on records are discarded and counted,
-//! and the [`State`] says so. When space is free again, no record is durable until a new snapshot is complete.
-//! `journal` has the state diagram.
+//! Segments are preallocated with zeros, so a full disk is detected when the next one is created. Only a copy-on-write
+//! file system can run out of space in the middle of a record. Once the disk is full, records are discarded and
+//! counted, and the [`State`] says so. When space is free again, no record is durable until a new snapshot is complete.
+//! The module `journal` has the state diagram.
 //!
 //! Only a snapshot can free the journal's space, and it needs space of its own first. The journal therefore treats the
-//! disk as full while it still has room for a snapshot, by the caller's estimate ([`Directory::reserve`]). `reserve`
-//! defines this limit, and the earlier one at which the caller should stop adding data.
+//! disk as full while it still has room for a snapshot, by the caller's estimate ([`Directory::reserve`]). The module
+//! `reserve` defines this limit, and the earlier one at which the caller should stop adding data.
 //!
 //! # The modules
 //!

@@ -83,6 +83,7 @@ impl Preparer {
             None => {
                 let bytes =
                     segment_length(&self.directory, number, purpose, bytes, self.usual_bytes)?;
+                // This segment directly continues the previous one.
                 let after_gap = false;
                 Segment::create(&self.directory, number, bytes, after_gap)
             }
@@ -123,8 +124,10 @@ impl Drop for Preparer {
     }
 }
 
-/// Returns the length of a new segment: at least `bytes_min`, and `usual` while space is ample. Fails, as on a full
-/// disk, if the segment would take the space of the next snapshot, unless it is for that snapshot's own rotation.
+/// Returns the length of a new segment: at least `bytes_min`, and `usual` while space is ample.
+///
+/// Some disk space is reserved for the next snapshot. If the segment would need that space, this fails as on a full
+/// disk. The exception is the segment that the journal begins in order to take that snapshot, which `purpose` tells.
 pub(super) fn segment_length(
     directory: &Directory,
     number: u64,

@@ -11,7 +11,9 @@
 //! at 1 or at the snapshot's number. A finished segment has an *end marker*, which says whether the next one exists.
 //! And `journal.blob` has the number of the *required segment*: that segment or a later one must exist.
 //!
-//! Segments that were started after a *gap* of discarded records are ignored until a snapshot covers that gap.
+//! A running journal discards records while its disk is full or has failed, which leaves a *gap*. The records after a
+//! gap would not be an exact prefix. So recovery ignores the segments after it, unless a later snapshot has the effects
+//! of the discarded records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -339,8 +341,8 @@ impl Reader<'_> {
         let path = self.directory.path().to_owned();
         let last = segments.last().copied().unwrap_or(0);
         let mut file = Vec::new();
-        // `last_used` is the last segment with a record. `tail` is the segment and offset where records stop without an
-        // end marker; no later segment may have records then.
+        // `last_used` is the last segment with a record. `tail` is the segment and offset at which the records stop
+        // without an end marker, as after a crash. No later segment may have records then.
         let mut last_used = None;
         let mut tail: Option<(u64, usize)> = None;
         let mut last_before_gap = last;
@@ -350,7 +352,8 @@ impl Reader<'_> {
             let kind = FileKind::Segment;
             let header = FileHeader::decode(&file, kind, self.directory.id(), number)
                 .map_err(|bad| header_error(&segment, bad))?;
-            // A gap before segment `first` is covered by the snapshot. Any later gap ends the replay.
+            // A gap just before segment `first` is harmless, because the snapshot has the effects of the discarded
+            // records. Any later gap ends the replay.
             if header.after_gap && number != first {
                 self.plan.recovery.segments_after_gap = last - number + 1;
                 last_before_gap = number - 1;

@@ -1,18 +1,24 @@
 //! Decides how far the journal may grow, so that disk space remains for the next snapshot.
 //!
-//! Only a snapshot frees the journal's space, and it needs its own space first. So the journal keeps a *reserve*: the
-//! snapshot's estimated size plus an eighth. A *margin* is a further sixteenth of the disk, at most 32 MiB. As free
-//! space shrinks, the following limits apply, so that deleting data still works when adding data no longer does:
+//! Only a snapshot frees the journal's space, but the snapshot must be written before the journal is deleted. If the
+//! journal filled the disk, the node could never free any space. So the journal leaves a *reserve* free: the snapshot's
+//! estimated size plus an eighth. The other unit here is a *margin*: a sixteenth of the disk, at most 32 MiB.
+//!
+//! As free space shrinks, the following limits apply, so that deleting data still works when adding data no longer
+//! does:
 //!
 //! | Free space | What happens |
 //! |---|---|
 //! | Below the reserve plus 2 margins | [`Reserve::shortfall`] is positive, and the caller stops adding data |
 //! | Below the reserve plus 1 margin | The journal stops until a snapshot has replaced it |
-//! | Below the reserve | A snapshot may not fit, so the journal goes on, and records the deletes that shrink it |
+//! | Below the reserve | A snapshot may not fit, so the journal goes on, to record deletes that shrink the data |
 //! | Below 1 margin | The journal stops. The margin has room for the snapshot of an emptied store. |
 //!
-//! The journal grows by whole preallocated files, its *segments*. They are short near these limits, so that the journal
-//! can use the space between two limits.
+//! The journal normally stops at the second row. Free space can still fall further, as when another program fills the
+//! disk.
+//!
+//! The journal grows by whole preallocated files, its *segments*. A usual segment might not fit between two of these
+//! limits, so near them the journal uses short segments.
 
 use std::io;
 use std::path::Path;
@@ -31,7 +37,7 @@ pub(super) const SHORT_SEGMENT_DIVISOR: usize = 16;
 /// The reserve exceeds the snapshot's estimated size by that size divided by this.
 const ESTIMATE_SLACK_DIVISOR: u64 = 8;
 
-/// One measurement of a disk.
+/// One measurement of a disk: its free space and the size of one margin, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Space {
     pub(crate) free: u64,
@@ -41,11 +47,13 @@ pub(crate) struct Space {
 /// What a new segment is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Records that become durable.
+    /// Ordinary records, which are durable once they are synced.
     Records,
-    /// Records after a gap of discarded ones. They are useless unless a snapshot fits.
+    /// Records after a *gap*: the journal has discarded earlier records, as on a full disk. Recovery cannot use records
+    /// after a gap, so they count as durable only once a snapshot is complete.
     CatchingUp,
-    /// The rotation with which a snapshot starts. It is never refused, because the snapshot frees space.
+    /// The new segment that the journal begins when a snapshot starts. It is never refused, because the snapshot frees
+    /// space.
     Snapshot,
 }
 
@@ -59,10 +67,11 @@ pub(super) struct Reserve {
     /// The size of the files that the running snapshot will replace.
     replaced: AtomicU64,
     is_running: AtomicBool,
-    /// The bytes of all appended records.
+    /// The total bytes of the records that were appended to the journal, whether or not they are on disk yet.
     appended: AtomicU64,
-    /// The limit on the sum of `appended` and the reserve. It is the free space at the last measurement, plus the
-    /// appended bytes that were on disk by then, minus two margins.
+    /// The most that `appended` and the reserve may add up to without a shortfall. It is the free space at the last
+    /// measurement, minus two margins. The appended bytes that were on disk by then are added back, because the
+    /// measurement and `appended` both count them.
     budget: Budget,
 }
 
@@ -92,7 +101,8 @@ impl Reserve {
         self.estimate.store(bytes, Relaxed);
     }
 
-    /// Records the start of a snapshot. Until the size of the replaced files is known, it is assumed to be ample.
+    /// Records the start of a snapshot. Until `set_replaced` is called, the snapshot is assumed to free plenty of
+    /// space.
     pub(super) fn begin_snapshot(&self) {
         self.replaced.store(u64::MAX / 2, Relaxed);
         self.is_running.store(true, Relaxed);
@@ -139,8 +149,8 @@ impl Reserve {
         u64::try_from(needed.saturating_sub(self.budget.0.load(Relaxed))).unwrap_or(0)
     }
 
-    /// Returns the length of the next segment: at least `bytes_min`, and `usual` while space is ample. Fails if not
-    /// even a short segment is admitted.
+    /// Returns the length of the next segment: `usual` while space is ample, and otherwise a short length, but at least
+    /// `bytes_min`. Fails if the journal may not grow even by a short segment.
     pub(super) fn segment_bytes(
         &self,
         space: Option<Space>,
@@ -150,7 +160,8 @@ impl Reserve {
     ) -> io::Result<usize> {
         let (long, short) = (bytes_min.max(usual), bytes_min.max(usual / SHORT_SEGMENT_DIVISOR));
         let Some(space) = space else { return Ok(long) };
-        // The snapshot after a gap may be much larger than the files that it replaces.
+        // The snapshot after a gap may be much larger than the files that it replaces, and so free little space. A long
+        // segment must then also leave a reserve for the snapshot after that one.
         let growth = if purpose == Purpose::CatchingUp { self.reserved_bytes() } else { 0 };
         // Space is ample if this segment and a usual one after it still leave two more margins.
         let ample = ((long + usual) as u64 + 2 * space.margin).saturating_add(growth);
@@ -172,15 +183,17 @@ impl Reserve {
             // Without an estimate there is nothing to reserve.
             true
         } else if purpose == Purpose::CatchingUp {
-            // Only a snapshot makes these records durable, so it must fit. It may use the margin and the slack.
+            // Only a snapshot makes these records durable, so it must still fit after the journal has grown. The bare
+            // estimate suffices, without the extra eighth or a margin.
             free >= estimate.saturating_add(bytes)
         } else if free < reserved_bytes {
-            // The reserve is lost already, so protect only the last margin.
+            // Less than the reserve is free already, so leave only the last margin free.
             free >= bytes_with_margin
         } else if self.is_running.load(Relaxed) {
-            // The segment must leave the running snapshot its reserve. It also outlives that snapshot, so it must leave
-            // a reserve and a margin for the next one. That second condition is waived if the next reserve would be
-            // lost even without the segment.
+            // Two conditions apply while a snapshot runs. First, the journal must leave that snapshot its reserve.
+            // Second, the new segment remains after the snapshot has deleted the older files, and a reserve and a
+            // margin must be free then, for the next snapshot. The second condition is waived if less than a reserve
+            // would be free even without the segment.
             let free_after_snapshot =
                 (free - reserved_bytes).saturating_add(self.replaced.load(Relaxed));
             free - reserved_bytes >= bytes
@@ -231,8 +244,8 @@ mod tests {
         free
     }
 
-    /// The journal normally leaves 410 bytes: the reserve and a margin. If the reserve is lost already, it leaves only
-    /// the margin. While catching up, it leaves the bare estimate of 320, and cannot grow if less is free.
+    /// The journal normally leaves 410 bytes: the reserve and a margin. If less than the reserve is free already, it
+    /// leaves only the margin. After a gap, it leaves the bare estimate of 320, and cannot grow if less is free.
     #[test]
     fn the_journal_leaves_a_margin_and_the_space_of_a_snapshot_that_fits() {
         let left = |purpose, free| left_by_journal(&reserve(), purpose, free);

@@ -4,8 +4,8 @@
 //! every segment and snapshot, so the file is rebuilt from those. A damaged one is moved to a folder `damaged-<n>`.
 //! `recovery` salvages the journal's files.
 //!
-//! What must stay true: a foreign directory, or one of a newer version, is still refused. A crash at any moment leaves
-//! a directory that is either intact, or is again refused by a normal start.
+//! Invariants: a directory that is not Quorumor's, or that a newer version wrote, is still refused. A crash during
+//! salvage leaves a directory that is either repaired, or still refused by a normal start.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -11,8 +11,9 @@
 //! - With a *torn tail*: invalid bytes that were written after the last sync.
 //! - With *damage*: an unreadable record, although a later one says that it was synced.
 //!
-//! [`scan`] distinguishes these, by the synced offset that each record's frame header carries (see `frame`). A segment
-//! without an end marker that is shorter than its preallocated length is damaged too: see [`is_truncated`].
+//! [`scan`] tells these apart. Each record is stored in a *frame*, whose header says up to which offset the file had
+//! been synced when the frame was written (see `frame`). A segment without an end marker that is shorter than its
+//! preallocated length is damaged too: see [`is_truncated`].
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -28,11 +29,11 @@ use crate::system;
 
 /// The size of each write of zeros.
 const ZERO_BLOCK_BYTES: usize = 256 << 10;
-/// Preallocation syncs a segment in about this many steps. A concurrent sync of another file on that disk then waits
-/// only for one step's zeros, rather than for the whole segment.
+/// Preallocation syncs a segment about this many times while it writes the zeros. A concurrent sync of another file on
+/// that disk then waits only for the zeros since the last of those syncs, rather than for the whole segment.
 const PREALLOCATION_SYNCS: usize = 32;
-/// If a step's sync takes this long, the step size doubles: on such a disk every sync is expensive, however little it
-/// writes.
+/// If one of those syncs takes this long, preallocation writes twice as many zeros before the next. On such a disk
+/// every sync is expensive, however little it writes.
 const SLOW_SYNC: Duration = Duration::from_millis(10);
 /// A finished segment is truncated only if the unused space exceeds its length divided by this. Truncation makes the
 /// file system commit its own journal, which delays the next sync.
@@ -60,7 +61,7 @@ pub(super) fn parse_file_number(name: &str, prefix: &str) -> Option<u64> {
 #[derive(Debug)]
 pub(super) struct Segment {
     file: File,
-    /// Its absolute path, because a program may change its working directory, and its file id. `is_gone` uses both.
+    /// The file's absolute path and its file id, with which `is_gone` checks that the file is still in place.
     identity: (PathBuf, u64),
     pub(super) path: PathBuf,
     pub(super) number: u64,
@@ -125,8 +126,9 @@ impl Segment {
         self.used
     }
 
-    /// Writes as many frames as fit from the start of `buffer`, which [`frame::push`] has filled. Returns the numbers
-    /// of frames and bytes written.
+    /// Writes as many frames as fit from the start of `buffer`, which [`frame::push`] has filled. It completes their
+    /// headers in `buffer`, because a header depends on the frame's place in the file. Returns the numbers of frames
+    /// and bytes written.
     pub(super) fn write(&mut self, buffer: &mut [u8]) -> io::Result<(u64, usize)> {
         let (mut frames, mut bytes) = (0, 0);
         while let Some(rest) = buffer.get_mut(bytes..).filter(|rest| !rest.is_empty()) {
@@ -165,9 +167,9 @@ impl Segment {
 
     /// Whether the file was deleted or moved: neither the configured path nor the absolute path leads to it.
     ///
-    /// Both are tried. Only the absolute path works after the program has changed its working directory. Only a
-    /// relative path works if that directory was renamed, or lies below one that this account cannot enter. A
-    /// permission error does not show that the file is missing, so it is ignored.
+    /// Each path can fail although the file is in place. A relative path fails after the program has changed its
+    /// working directory. The absolute path fails if the working directory was renamed, or lies below a directory that
+    /// this account cannot enter. A permission error does not show that the file is missing, so it is ignored.
     fn is_gone(&self) -> bool {
         let (absolute_path, file_id) = &self.identity;
         let mut is_missing = false;

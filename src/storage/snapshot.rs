@@ -48,13 +48,15 @@ pub struct SnapshotWriter {
     file: File,
     number: u64,
     salt: Salt,
-    /// How often the journal had started to discard records when the snapshot began.
+    /// The journal's number of *gaps* when the snapshot began. A gap is a period in which it discards records, as on a
+    /// full disk. The snapshot fails if another gap begins before it is finished.
     gap_count: u64,
     buffer: Vec<u8>,
     /// The file offset of the buffer's start.
     offset: u64,
     /// The file offset up to which the file is synced.
     synced: u64,
+    /// The number of pieces written. Each is stored as one frame.
     frames: u64,
     has_final_name: bool,
 }
@@ -152,6 +154,7 @@ impl SnapshotWriter {
         let io_error = |source: io::Error| StorageError::io("write", &self.temporary, source);
         self.file.write_all(&self.buffer).map_err(io_error)?;
         self.offset += self.buffer.len() as u64;
+        // `reserved` tracks the disk space that the journal must leave free for the snapshot.
         self.journal.directory().reserved().add_written(self.buffer.len() as u64);
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES);
@@ -189,7 +192,8 @@ impl Journal {
                 |name: &String| path.join(name).metadata().map_or(0, |file| file.len());
             let replaced_bytes = replaced_files(path, number)?.keys().map(file_length).sum();
             self.directory().reserved().set_replaced(replaced_bytes);
-            // From here on, the writer's `Drop` marks the snapshot as ended.
+            // From here on, the writer's `Drop` marks the snapshot as ended. An `unguarded` handle does not keep the
+            // journal open.
             SnapshotWriter::create(self.unguarded(), number, gap_count)
         });
         if begun.is_err() {
@@ -198,8 +202,8 @@ impl Journal {
         begun
     }
 
-    /// Syncs all records up to `position`, and waits for that. Fails if a record was discarded since the journal had
-    /// this `gap_count`.
+    /// Syncs all records up to `position`, and waits for that. Fails if the journal has begun to discard records since
+    /// it had this `gap_count`.
     fn sync_without_new_gap(&self, position: Position, gap_count: u64) -> Result<(), StorageError> {
         self.sync_now();
         match self.wait_until_synced(position) {
@@ -209,7 +213,8 @@ impl Journal {
         }
     }
 
-    /// Removes the files that a durable snapshot replaces, and reopens a journal that was catching up.
+    /// Removes the files that a durable snapshot replaces, and tells the journal that the snapshot is complete. After a
+    /// gap, the journal waits for that before it counts records as durable again.
     fn install_snapshot(
         &self,
         number: u64,
@@ -219,8 +224,9 @@ impl Journal {
         let path = self.directory().path();
         self.shared.counters.set_snapshot(number, bytes);
         let names = replaced_files(path, number)?;
-        // After a salvage, keep the damaged files for the operator. `journal.blob` may still require one of them, so
-        // update it first.
+        // After a *salvage*, a start that skipped damaged records, move the replaced files to a folder for the operator
+        // instead of deleting them. The file `journal.blob` names a segment that must exist at a start. Update it
+        // first, because that may be one of the moved segments.
         if self.shared.queue.lock().salvaged {
             write_required_segment(path, number)?;
             let names: Vec<&str> = names.keys().map(String::as_str).collect();
@@ -273,7 +279,8 @@ pub(super) fn header_error(path: &Path, bad: BadHeader) -> StorageError {
     }
 }
 
-/// Reads snapshot `number`. With `salvage`, skips unreadable parts and continues.
+/// Reads snapshot `number` of the data directory whose id is `directory`. Passes each piece to `visit`, and the size of
+/// its frame to `progress`. With `salvage`, skips unreadable parts and continues.
 pub(super) fn read_snapshot(
     path: &Path,
     directory: [u8; 16],

@@ -4,9 +4,12 @@
 //! a timer. With [`Sync::Interval`] it waits briefly after the first record and after each write, so that a stream of
 //! records costs a hundred writes per second rather than one each.
 //!
-//! A *segment* is a preallocated file of the journal, and is finished by an *end marker*. A *gap* consists of
-//! consecutive records that were discarded, as on a full disk. No record after a gap is durable until a snapshot covers
-//! the gap.
+//! A *segment* is a preallocated file of the journal, and is finished by an *end marker*. A *frame* is one record with
+//! its header. To *rotate* is to finish the current segment and continue in the next.
+//!
+//! A *gap* consists of consecutive records that were discarded, as on a full disk. Recovery cannot use the records
+//! after a gap. They count as durable only once a snapshot that began after the gap is complete, because that snapshot
+//! contains the effects of the discarded records. `journal` has a diagram of the states.
 //!
 //! What must stay true:
 //! - Every record up to [`Journal::durable`](super::Journal::durable) is synced, and recovery will find it.
@@ -41,7 +44,7 @@ const WRITE_BATCH_WINDOW: Duration = Duration::from_millis(10);
 const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The next segment is preallocated once this fraction of the current one is used, early enough to be ready in time.
 const PREPARE_AT_USED: f64 = 0.25;
-/// A buffer up to this size is kept to be used again.
+/// A written buffer up to this size goes back to the queue, which reuses it for new records.
 const SPARE_BYTES_MAX: usize = 2 << 20;
 
 /// Why records could not be written.
@@ -57,42 +60,45 @@ impl From<StorageError> for JournalWriteFailure {
     }
 }
 
-/// One batch of work, taken from the queue.
+/// The records and requests that the thread has taken from the queue, to handle them without its lock.
 #[derive(Default)]
 struct Work {
     /// Buffers of encoded records.
     chunks: Vec<Vec<u8>>,
-    /// The chunks' share of [`Queue::bytes`].
+    /// The size of `chunks`. It is subtracted from `Queue::bytes` once they have been handled.
     bytes: usize,
     must_sync: bool,
     must_rotate: bool,
-    /// Set if a snapshot has been completed, to the number of gaps at its start.
+    /// Set if a snapshot has been completed. The number is the value that `Queue::gap_count` had when that snapshot
+    /// began.
     snapshot_done_at_gap_count: Option<u64>,
     must_close: bool,
 }
 
 struct Writer {
     shared: Arc<Shared>,
+    /// Keeps a second journal from being opened in the directory while this thread runs.
     _claim: JournalClaim,
     sync: Sync,
     segment_bytes: usize,
     on_durable: OnDurable,
+    /// Preallocates the next segment in the background.
     preparer: Preparer,
     segment: Option<Segment>,
     /// The number of the segment to create while `segment` is `None`.
     next_segment_number: u64,
-    /// Whether `journal.blob`, which names a segment that must exist, has yet to be updated since the journal was
-    /// opened.
+    /// Whether the file `journal.blob` has yet to be updated since the journal was opened. That file stores a segment
+    /// number, and recovery requires this segment or a later one to exist.
     must_update_journal_blob: bool,
-    /// Whether records have been discarded that no snapshot covers.
+    /// Whether there is a gap, and no snapshot that began after it is complete.
     has_gap: bool,
-    /// The position of the last record written to a segment.
+    /// The position (sequence number) of the last record that was written to a segment or is known to be discarded.
     written: u64,
     /// The position of the last record that was synced.
     synced: u64,
     /// The time of the oldest write that is not synced.
     dirty_since: Option<Instant>,
-    /// The end of the current batching window.
+    /// With `Sync::Interval`, until when the thread collects records before it writes them.
     batch_until: Option<Instant>,
     /// When to check for free space again.
     retry_at: Option<Instant>,
@@ -116,8 +122,8 @@ pub(super) fn start(
         on_durable: options.on_durable,
         segment: None,
         next_segment_number,
-        // A salvage leaves `journal.blob` unchanged: until a snapshot is complete, recovery must still depend on the
-        // old files, and not on this segment.
+        // A salvage recovers what is readable from damaged files. It leaves `journal.blob` unchanged: until a snapshot
+        // is complete, recovery must still depend on the old files, and not on the new segment.
         must_update_journal_blob: !options.salvage,
         has_gap: options.salvage,
         written: 0,
@@ -226,7 +232,8 @@ impl Writer {
         if !(is_sync_due || is_write_due || is_requested || is_retry_due) {
             return None;
         }
-        // Open the next batching window now, so that under steady load no append has to wake this thread.
+        // Set the next `batch_until` now. The thread then wakes up by its own timer, so that under steady load no
+        // append has to wake it.
         self.batch_until = matches!(self.sync, Sync::Interval(_)).then(|| now + WRITE_BATCH_WINDOW);
         let sync_now = std::mem::take(&mut queue.sync_now);
         Some(Work {
@@ -310,8 +317,8 @@ impl Writer {
         if !is_out_of_space(error.kind()) {
             return JournalWriteFailure::Failed(text);
         }
-        // Part of the batch may be in the file beyond the records that count as written. So the segment gets no end
-        // marker, and the next one starts after a gap.
+        // The failed call may have written some of its records, which `written` does not count. So the segment gets no
+        // end marker, and the next one starts after a gap. The records of earlier calls are still synced.
         self.next_segment_number = segment.number + 1;
         if self.dirty_since.take().is_some() {
             if let Err(error) = segment.sync() {
@@ -342,7 +349,8 @@ impl Writer {
     /// Publishes the synced position, which counts as durable unless there is a gap.
     fn publish_synced(&mut self) {
         self.synced = self.written;
-        // `shared.synced` advances even after a gap, because a snapshot waits for it.
+        // Unlike `shared.durable`, `shared.synced` advances even after a gap. The snapshot that ends the gap waits for
+        // it.
         self.shared.synced.store(self.synced, Ordering::Release);
         if !self.has_gap {
             self.shared.durable.store(self.synced, Ordering::Release);
@@ -403,7 +411,7 @@ impl Writer {
 
     // --- states ---------------------------------------------------------------------------------
 
-    /// Creates a segment when none is open.
+    /// Creates a segment when none is open. `after_gap` says that records were discarded before it.
     fn open_segment(&mut self, bytes: usize, after_gap: bool) -> Result<(), StorageError> {
         let directory = &self.shared.directory;
         let segment = Segment::create(directory, self.next_segment_number, bytes, after_gap)?;
@@ -450,19 +458,22 @@ impl Writer {
         queue.bytes = 0;
         queue.gap_count += 1;
         queue.state = state;
-        // All records after the last written one are lost. The lock keeps appends out while they are counted.
+        // Count all records after the last written one as discarded. The queue's lock keeps new ones out meanwhile.
         self.shared.counters.record_discard(queue.appended - self.written);
         self.written = queue.appended;
         drop(queue);
         self.shared.notify_state();
     }
 
-    /// Tries to create a segment on a disk that was full, provided that a snapshot fits too.
+    /// Checks whether a full disk has room again. If there is space for a segment and for a snapshot, creates the
+    /// segment and accepts records again.
     ///
-    /// If the file system refuses the segment, tries a short one. The journal itself may be what fills the disk, and a
-    /// snapshot, which would replace it, can start only once there is an open segment.
+    /// If the file system refuses a segment of the planned length, tries a short one. Any segment is better than none:
+    /// the journal itself may be what fills the disk, only a snapshot frees that space, and a snapshot can start only
+    /// while a segment is open.
     fn retry_after_full(&mut self) {
         let shared = Arc::clone(&self.shared);
+        // While the disk is full, an append advances `appended`, but its record is discarded.
         let has_discarded_since = |written: u64| shared.queue.lock().appended != written;
         let after_gap = self.has_gap || has_discarded_since(self.written);
         let (bytes_min, usual) = (SEGMENT_OVERHEAD_BYTES, self.segment_bytes);
@@ -493,7 +504,8 @@ impl Writer {
         }
         let mut queue = self.shared.queue.lock();
         if !after_gap && queue.appended != self.written {
-            // A record was discarded while the segment was created, so create it again with `after_gap` set.
+            // The segment was created as having no gap before it, but a record was discarded meanwhile. Retry at once,
+            // which creates it again with `after_gap` set.
             drop(queue);
             self.segment = None;
             self.has_gap = true;
@@ -510,7 +522,9 @@ impl Writer {
         self.shared.notify_state();
     }
 
-    /// Handles a completed snapshot that began at this gap count. Reopens the journal if no gap has occurred since.
+    /// Handles a completed snapshot. `gap_count` is the number of gaps that had occurred when it began. If there has
+    /// been no further gap, the snapshot contains the effects of all discarded records. A journal in `CatchingUp` then
+    /// returns to `Open`, and its synced records count as durable.
     fn on_snapshot_finished(&mut self, gap_count: u64) {
         let mut queue = self.shared.queue.lock();
         queue.snapshot_done_at_gap_count = None;
@@ -553,7 +567,7 @@ impl Writer {
     }
 }
 
-/// How many frames a chunk holds.
+/// Counts the frames in a buffer of encoded records.
 fn frames_in(chunk: &[u8]) -> usize {
     let mut rest = chunk;
     let mut frames = 0;
