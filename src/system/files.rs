@@ -1,4 +1,4 @@
-//! Shares the process's limit on open files between clients and the node's own needs, so that a flood of connections
+//! Divides the process's limit on open files between clients and the node's own needs, so that a flood of connections
 //! cannot leave the node without file descriptors.
 //!
 //! A *reserve* is set aside for the node. Clients get the rest, minus any `ExtraFiles`.

@@ -4,8 +4,8 @@
 //! module only tests depend on the operating system. `docs/design.md` names the documentation that the Windows code
 //! follows.
 //!
-//! `deadline` has deadlines that also expire while the machine sleeps, `files` divides the limit on open files, and
-//! `sddl` reads Windows access control lists.
+//! `deadline` has deadlines that also expire while the machine sleeps, `files` keeps clients from using up the
+//! process's file descriptors, and `sddl` reads Windows access control lists.
 
 pub(crate) mod advice;
 mod deadline;
