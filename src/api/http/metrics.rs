@@ -31,7 +31,7 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
         status: node.status(),
         packet_loss: super::status::packet_loss(node),
         backlog: absence::backlog(node.replicas()),
-        set_aside: absence::orphan_counts(node.replicas()),
+        orphan_counts: absence::orphan_counts(node.replicas()),
         shards: node.admin().procedures.shard_counts(),
         convergence: node.replicas().sampler.metrics(),
         commands: node.redis().latency.clone(),
@@ -50,7 +50,7 @@ struct Scrape {
     packet_loss: std::collections::BTreeMap<String, f32>,
     backlog: BacklogStatus,
     /// The number of orphans at each member.
-    set_aside: Vec<MemberOrphans>,
+    orphan_counts: Vec<MemberOrphans>,
     shards: ShardCounts,
     convergence: ConvergenceMetrics,
     commands: CommandLatency,
@@ -61,7 +61,7 @@ impl Collector for Scrape {
         let mut out = MetricWriter(encoder);
         write_gauges(&self.status, &mut out)?;
         write_shards(self.shards, &mut out)?;
-        write_absent_members(&self.backlog, &self.set_aside, &mut out)?;
+        write_absent_members(&self.backlog, &self.orphan_counts, &mut out)?;
         write_counters(&self.status, &mut out)?;
         if let Some(status) = &self.status.storage {
             write_storage(status, &mut out)?;
@@ -150,7 +150,7 @@ fn write_shards(counts: ShardCounts, out: &mut MetricWriter<'_>) -> fmt::Result 
 
 fn write_absent_members(
     backlog: &BacklogStatus,
-    set_aside: &[MemberOrphans],
+    orphan_counts: &[MemberOrphans],
     out: &mut MetricWriter<'_>,
 ) -> fmt::Result {
     let past_backlog = backlog.members.iter().filter(|it| it.past).count();
@@ -164,7 +164,7 @@ fn write_absent_members(
         ),
     ])?;
     let help = "Writes that each member has set aside and that were not applied.";
-    let members = set_aside.iter().map(|it| (&*it.node, Gauge(it.count as f64)));
+    let members = orphan_counts.iter().map(|it| (&*it.node, Gauge(it.count as f64)));
     out.family("set_aside_writes", help, MetricType::Gauge, "peer", members)
 }
 
