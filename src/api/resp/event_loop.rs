@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 use async_std::task::JoinHandle;
 use futures_lite::future;
 use mio::net::TcpListener;
-use mio::{Events, Interest, Registry, Token as Source};
+use mio::{Events, Interest, Registry, Token as PollToken};
 
 use super::completions::{Completion, ConnectionKey, Found};
 use super::connection::{Connection, NextAction};
@@ -82,8 +82,8 @@ const SYNC_WAIT_MAX: Duration = Duration::from_millis(1);
 const CONNECTIONS_PER_TICK_MAX: usize = 64;
 
 /// The poll tokens of the listening socket and the completion queue. A connection's token is its index.
-const LISTENER: Source = Source(usize::MAX - 1);
-pub(super) const COMPLETIONS: Source = Source(usize::MAX - 2);
+const LISTENER: PollToken = PollToken(usize::MAX - 1);
+pub(super) const COMPLETIONS: PollToken = PollToken(usize::MAX - 2);
 
 /// The state of one listener thread. While it is parked, the thread leaves this state in its `SharedEventLoop`, so that
 /// another thread can send a reply without waking it.
@@ -117,7 +117,7 @@ pub(super) struct EventLoop {
     event_thread: EventThread,
     /// Whether to wait for the next sync before parking, provided that there are `SYNC_WAITERS_MIN` waiters. Set if
     /// most connections of the last tick wait for a sync.
-    mostly_awaits_sync: bool,
+    should_await_sync: bool,
     /// The connection that each deferred reply belongs to.
     deferred: foldhash::HashMap<Token, ConnectionKey>,
     /// Connection deadlines as (time, index, client id), earliest first.
@@ -129,7 +129,7 @@ pub(super) struct EventLoop {
     /// The deadline of a graceful shutdown, once it has begun.
     close_deadline: Option<Instant>,
     /// Journal syncs are reported to the completion queue until this is dropped.
-    _journaled: Arc<Journaled>,
+    _sync_subscription: Arc<Journaled>,
     /// The task that redirects Sentinel clients. Only the accepting loop runs it.
     failover: Option<JoinHandle<()>>,
 }
@@ -145,7 +145,8 @@ impl EventLoop {
             registry.register(listener, LISTENER, Interest::READABLE)?;
         }
         let completions = Arc::clone(&shared.thread.completions);
-        let journaled = shared.node().home().when_journaled(move || completions.notify_synced());
+        let sync_subscription =
+            shared.node().home().when_journaled(move || completions.notify_synced());
         let spawn_failover = || task::spawn(Box::pin(failover::run(Arc::clone(&shared))));
         let waker = Arc::clone(&shared.thread.completions).into();
         Ok(Self {
@@ -164,13 +165,13 @@ impl EventLoop {
             sync_waiters: VecDeque::new(),
             lock_waiters: BTreeSet::new(),
             message_receivers: BTreeSet::new(),
-            mostly_awaits_sync: false,
+            should_await_sync: false,
             deferred: foldhash::HashMap::default(),
             timers: BinaryHeap::new(),
             reply_buffers: Vec::new(),
             drained_completions: Vec::new(),
             close_deadline: None,
-            _journaled: journaled,
+            _sync_subscription: sync_subscription,
         })
     }
 
@@ -193,8 +194,8 @@ impl EventLoop {
     fn prepare_to_park(&mut self) -> Option<Duration> {
         // If most clients wait for the same sync, ignore the sockets until it ends. If that wait times out, the disk is
         // slow: do not wait again until another tick leaves most of its connections waiting for a sync.
-        if self.mostly_awaits_sync && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
-            self.mostly_awaits_sync = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
+        if self.should_await_sync && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
+            self.should_await_sync = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
         }
         // A batch may delay the push of its writes to the peers, so that the next batch can send them together with its
         // own. If no batch has come in time, send them now.
@@ -278,7 +279,7 @@ impl EventLoop {
         to_advance.dedup();
         to_advance.into_iter().for_each(|index| self.advance(index));
         if synced {
-            self.release_durable();
+            self.send_durable_replies();
         }
         closes_immediately
     }
@@ -298,7 +299,7 @@ impl EventLoop {
     }
 
     /// Sends the replies that were waiting for a journal sync, where their writes have become durable.
-    fn release_durable(&mut self) {
+    fn send_durable_replies(&mut self) {
         let durable = self.shared.node().home().durable_position();
         while let Some((position, key)) = self.sync_waiters.front().copied() {
             if position > durable {
@@ -328,7 +329,7 @@ impl EventLoop {
             match event.token() {
                 LISTENER => self.accept_pending = true,
                 COMPLETIONS => {}
-                Source(index) => {
+                PollToken(index) => {
                     let hung_up = event.is_read_closed() || event.is_error();
                     self.on_socket_event(index, event.is_readable(), hung_up);
                     if event.is_writable() {
@@ -424,7 +425,7 @@ impl EventLoop {
 
         if position.is_some() {
             // The journal may have synced or stopped before these connections were queued to wait for it.
-            self.release_durable();
+            self.send_durable_replies();
         }
     }
 
@@ -504,7 +505,7 @@ impl EventLoop {
             connection.start_timing(tick_began);
             self.advance(index);
         }
-        self.mostly_awaits_sync = 2 * sync_waiter_count > served.len();
+        self.should_await_sync = 2 * sync_waiter_count > served.len();
     }
 
     /// Lets a connection send the replies that are ready, and carries out the action that it asks for next.

@@ -19,7 +19,7 @@ use super::slowlog::Excerpt;
 use crate::protocol::wire::outcome::Token;
 
 /// An idle connection keeps room for this many pending or queued commands.
-const KEPT_MAX: usize = 16;
+const IDLE_CAPACITY_MAX: usize = 16;
 
 /// How a request was handled.
 #[derive(Clone, Copy)]
@@ -140,7 +140,7 @@ impl Recorder {
             shared.slowlog.add(client, took, excerpt);
         }
         if self.pending.is_empty() {
-            self.pending.shrink_to(KEPT_MAX);
+            self.pending.shrink_to(IDLE_CAPACITY_MAX);
         }
     }
 
@@ -165,7 +165,7 @@ impl Recorder {
             _ => {}
         }
         self.queued.clear();
-        self.queued.shrink_to(KEPT_MAX);
+        self.queued.shrink_to(IDLE_CAPACITY_MAX);
     }
 }
 

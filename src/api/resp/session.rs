@@ -301,11 +301,11 @@ impl Session {
         {
             return GROUP as u64;
         }
-        let group: SmallVec<[_; GROUP]> = requests.peek_upcoming().take(GROUP).collect();
-        if group.len() >= GROUP_MIN {
-            batch.prefetch(&group);
+        let upcoming: SmallVec<[_; GROUP]> = requests.peek_upcoming().take(GROUP).collect();
+        if upcoming.len() >= GROUP_MIN {
+            batch.prefetch(&upcoming);
         }
-        group.len() as u64
+        upcoming.len() as u64
     }
 
     /// Writes the reply to the replication wait that paused `Session::run`.
@@ -541,12 +541,12 @@ impl Session {
         if matches!(command.verb, Verb::Publish | Verb::Info) && batch.ensure_free().is_err() {
             return self.wait_for_lock();
         }
-        self.execute_in_batch(shared, batch, command, arguments, replies)
+        self.execute_without_task(shared, batch, command, arguments, replies)
     }
 
     /// Executes a command that submits no task. The batch may still have a shard locked.
     #[inline]
-    fn execute_in_batch(
+    fn execute_without_task(
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,
@@ -615,7 +615,7 @@ impl Session {
         arguments: Arguments<'_>,
         replies: &mut Replies,
     ) -> SessionFlow {
-        let rest = arguments.skip(2);
+        let subcommand_arguments = arguments.skip(2);
         self.handle.active(command.name, self.protocol, Instant::now());
         match command.verb {
             _ if command.variant == Variant::Monitor => {
@@ -648,10 +648,10 @@ impl Session {
             Verb::OwnMode => replies.bulk(info::mode_name(shared.node())),
             Verb::Command => describe::reply_all(replies),
             Verb::CommandCount => describe::reply_count(replies),
-            Verb::CommandDocs => describe::reply_docs(rest, replies),
-            Verb::CommandGetkeys => describe::reply_keys(rest, replies),
-            Verb::CommandInfo => describe::reply_infos(rest, replies),
-            Verb::CommandList => describe::reply_list(rest, replies),
+            Verb::CommandDocs => describe::reply_docs(subcommand_arguments, replies),
+            Verb::CommandGetkeys => describe::reply_keys(subcommand_arguments, replies),
+            Verb::CommandInfo => describe::reply_infos(subcommand_arguments, replies),
+            Verb::CommandList => describe::reply_list(subcommand_arguments, replies),
             Verb::ClientGetname => match self.handle.name() {
                 name if name.is_empty() => replies.null(),
                 name => replies.bulk(name),
@@ -664,11 +664,11 @@ impl Session {
             Verb::ClientKill | Verb::ClientUnblock if self.precedence.has_feeding_writes() => {
                 return SessionFlow::Retry;
             }
-            Verb::ClientKill => return self.kill(shared, rest, replies),
+            Verb::ClientKill => return self.kill(shared, subcommand_arguments, replies),
             Verb::ClientUnblock => return self.unblock(shared, arguments, replies),
-            Verb::ClientList => shared.clients().reply_list(rest, replies),
-            Verb::ClientReply => self.client_reply(rest, replies),
-            Verb::ClientSetinfo => self.client_setinfo(rest, replies),
+            Verb::ClientList => shared.clients().reply_list(subcommand_arguments, replies),
+            Verb::ClientReply => self.client_reply(subcommand_arguments, replies),
+            Verb::ClientSetinfo => self.client_setinfo(subcommand_arguments, replies),
             Verb::ClientSetname => {
                 if self.set_name(arguments.at(2), replies) {
                     replies.ok();
@@ -904,8 +904,8 @@ impl Session {
     }
 
     /// `CLIENT REPLY ON|OFF|SKIP`.
-    fn client_reply(&mut self, rest: Arguments<'_>, replies: &mut Replies) {
-        match rest.at(0).to_ascii_lowercase().as_slice() {
+    fn client_reply(&mut self, subcommand_arguments: Arguments<'_>, replies: &mut Replies) {
+        match subcommand_arguments.at(0).to_ascii_lowercase().as_slice() {
             b"on" => {
                 self.reply_mode = ReplyMode::On;
                 replies.ok();
@@ -918,17 +918,21 @@ impl Session {
     }
 
     /// `CLIENT SETINFO LIB-NAME|LIB-VER value`.
-    fn client_setinfo(&mut self, rest: Arguments<'_>, replies: &mut Replies) {
-        let attribute = rest.at(0).to_ascii_lowercase();
-        let value = valid_name(rest.at(1));
+    fn client_setinfo(&mut self, subcommand_arguments: Arguments<'_>, replies: &mut Replies) {
+        let attribute = subcommand_arguments.at(0).to_ascii_lowercase();
+        let value = valid_name(subcommand_arguments.at(1));
         match (attribute.as_slice(), value) {
             (b"lib-name", Some(name)) => {
                 self.handle.use_library(name);
                 self.is_importing = name == COPY_LIBRARY;
             }
             (b"lib-ver", Some(version)) => self.handle.use_library_version(version),
-            (b"lib-name", None) => return reply_bad_name("lib-name", rest.at(1), replies),
-            (b"lib-ver", None) => return reply_bad_name("lib-ver", rest.at(1), replies),
+            (b"lib-name", None) => {
+                return reply_bad_name("lib-name", subcommand_arguments.at(1), replies);
+            }
+            (b"lib-ver", None) => {
+                return reply_bad_name("lib-ver", subcommand_arguments.at(1), replies);
+            }
             _ => return replies.error(error_with_argument("ERR Unrecognized option", &attribute)),
         }
         replies.ok();

@@ -94,9 +94,9 @@ pub(super) struct WaitQueueEntry {
 pub(super) struct Precedence {
     /// Set when this connection's pipeline is first held, to the arrival number that the next waiter will get. The
     /// pipeline then waits only for the waiters with lower numbers, which had blocked before.
-    arrival: Option<ArrivalNumber>,
+    arrival_cutoff: Option<ArrivalNumber>,
     /// The keys that this connection's unanswered writes may feed.
-    feeding: Vec<StoredKeyName>,
+    keys_being_fed: Vec<StoredKeyName>,
     /// Whether the last command is held.
     is_held: bool,
 }
@@ -261,14 +261,16 @@ impl Precedence {
         } else {
             touched.keys.iter().copied().flat_map(stored_names).collect()
         };
-        let (arrival, append) = (self.arrival.unwrap_or(table.next_arrival()), append_of(call));
+        let (arrival_cutoff, append) =
+            (self.arrival_cutoff.unwrap_or(table.next_arrival()), append_of(call));
         self.is_held = !blocked_clients.try_become_owner(client)
-            || names.iter().any(|name| table.hold_if_needed(name, arrival, client, append));
+            || names.iter().any(|name| table.hold_if_needed(name, arrival_cutoff, client, append));
         if self.is_held {
-            self.arrival = Some(arrival);
+            self.arrival_cutoff = Some(arrival_cutoff);
         } else if touched.may_feed {
-            let newly_fed = names.into_iter().filter(|name| !self.feeding.contains(name)).collect();
-            self.feeding.extend(table.begin_write(newly_fed));
+            let newly_fed =
+                names.into_iter().filter(|name| !self.keys_being_fed.contains(name)).collect();
+            self.keys_being_fed.extend(table.begin_write(newly_fed));
         }
         !self.is_held
     }
@@ -277,21 +279,22 @@ impl Precedence {
     /// `has_buffered_requests` says whether the same pipeline continues in the next iteration. If it does not,
     /// `arrival_cutoff` is cleared, so that the client's next pipeline waits for all clients that have blocked by then.
     pub(super) fn end_tick(&mut self, has_buffered_requests: bool) -> bool {
-        self.arrival = self.arrival.filter(|_| has_buffered_requests);
+        self.arrival_cutoff = self.arrival_cutoff.filter(|_| has_buffered_requests);
         std::mem::take(&mut self.is_held)
     }
 
     /// Whether the connection has unanswered writes that may feed a key with waiters.
     #[inline]
     pub(super) fn has_feeding_writes(&self) -> bool {
-        !self.feeding.is_empty()
+        !self.keys_being_fed.is_empty()
     }
 
     /// Schedules rounds for the keys that the connection may have fed. Call it when its writes are answered or it
     /// closes.
     pub(super) fn end_writes(&mut self, blocked_clients: &Arc<BlockedClients>) {
         if self.has_feeding_writes() {
-            blocked_clients.update(|table| table.end_write(std::mem::take(&mut self.feeding)));
+            blocked_clients
+                .update(|table| table.end_write(std::mem::take(&mut self.keys_being_fed)));
         }
     }
 }

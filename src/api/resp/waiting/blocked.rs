@@ -61,13 +61,13 @@ impl BlockingCommand {
             }));
         }
         let mut interruptions = Interruptions::listen(&self.handle);
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_unix_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let queue_entry = blocked_clients.add_waiter(self);
         Box::pin(async move {
             let mut ends_with_error = false;
             let stopped = async { ends_with_error = interruptions.next().await };
             if let Some(outcome) =
-                run_to_completion(&node, &queue_entry, since_epoch.as_micros() as u64, stopped)
+                run_to_completion(&node, &queue_entry, since_unix_epoch.as_micros() as u64, stopped)
                     .await
             {
                 drop(interruptions);

@@ -109,7 +109,7 @@ struct WaitQueue {
     rounds_passed_over: u8,
     /// Whether the round in flight tries a due waiter but not all waiters before it. That is fair only while the key is
     /// not written, so commands on the key are held meanwhile.
-    is_skipping: bool,
+    tries_waiter_out_of_turn: bool,
     /// The connections whose next command is held, by the `arrival` of `hold_if_needed` and by client id.
     held: BTreeMap<(ArrivalNumber, u64), ConnectionKey>,
 }
@@ -134,9 +134,9 @@ pub(super) struct AttemptRound {
     keys: BTreeSet<StoredKeyName>,
     /// For each class with more waiters than the round's width: the key, and the last waiter within the width. If that
     /// waiter is served, a wider round follows.
-    last_tried: Vec<(StoredKeyName, ArrivalNumber)>,
+    last_within_width: Vec<(StoredKeyName, ArrivalNumber)>,
     /// The keys at which the round tries a due waiter but not all waiters before it.
-    skipping_keys: BTreeSet<StoredKeyName>,
+    out_of_turn_keys: BTreeSet<StoredKeyName>,
 }
 
 /// All waiters of one listener, and the queue of each key that they use.
@@ -188,7 +188,7 @@ impl WaitQueue {
 
     /// Whether a command on this key must wait for the waiters that came before `arrival`. `append` says where the
     /// command appends, if that is all it does.
-    fn holds_back(&self, arrival: ArrivalNumber, append: Option<Append>) -> bool {
+    fn must_hold_command(&self, arrival: ArrivalNumber, append: Option<Append>) -> bool {
         // An append does not change what a waiter gets if that waiter takes from the other end.
         let commutes_with = |class: &WaiterClass| {
             matches!(
@@ -201,13 +201,13 @@ impl WaitQueue {
         // Even such an append must wait if other commands are held, or if a due waiter keeps being passed over. A
         // steady stream of appends would otherwise keep the key fed for ever, and starve them.
         let may_overtake = self.held.is_empty()
-            && !self.is_skipping
+            && !self.tries_waiter_out_of_turn
             && self.rounds_passed_over < PASSED_OVER_MAX
             && self.classes.keys().all(commutes_with);
         let is_serving_waiters = self.unanswered_writes > 0
             || self.is_fed
             || self.round.is_some_and(|round| round.was_fed)
-            || self.is_skipping;
+            || self.tries_waiter_out_of_turn;
         let mut oldest_per_class = self.classes.values().filter_map(BTreeSet::first);
         is_serving_waiters && oldest_per_class.any(|number| *number < arrival) && !may_overtake
     }
@@ -274,7 +274,8 @@ impl WaitTable {
         client: ConnectionKey,
         append: Option<Append>,
     ) -> bool {
-        let queue = self.queues.get_mut(name).filter(|queue| queue.holds_back(arrival, append));
+        let queue =
+            self.queues.get_mut(name).filter(|queue| queue.must_hold_command(arrival, append));
         queue.map(|queue| queue.held.insert((arrival, client.id), client)).is_some()
     }
 
@@ -347,13 +348,15 @@ impl WaitTable {
         }
         // If the last waiter within the width was served, the key may have elements for more waiters. It then counts as
         // fed, and gets a wider round.
-        let fully_served =
-            round.last_tried.into_iter().filter(|(_, number)| !self.waiters.contains_key(number));
+        let fully_served = round
+            .last_within_width
+            .into_iter()
+            .filter(|(_, number)| !self.waiters.contains_key(number));
         let keys_with_more: BTreeSet<StoredKeyName> = fully_served.map(|(name, _)| name).collect();
         for name in round.keys {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             let may_have_more = keys_with_more.contains(&name);
-            (queue.round, queue.is_skipping) = (None, false);
+            (queue.round, queue.tries_waiter_out_of_turn) = (None, false);
             queue.width_doublings =
                 if may_have_more { queue.width_doublings.saturating_add(1) } else { 0 };
             self.resumed.extend(std::mem::take(&mut queue.held).into_values());
@@ -428,19 +431,19 @@ impl WaitTable {
                 };
                 numbers.extend(class_waiters.iter().take(width));
                 if let Some(last) = numbers.last().filter(|_| class_waiters.len() > width) {
-                    round.last_tried.push((name.clone(), *last));
+                    round.last_within_width.push((name.clone(), *last));
                 }
             }
             // Also try the due waiters beyond the width, but only if no write may have fed the key. Otherwise they
             // could take elements that belong to the waiters before them.
             if !queue.is_fed && queue.unanswered_writes == 0 {
                 // This key's entries are at the end of `last_within_width`.
-                let mut last_tried_here =
-                    round.last_tried.iter().rev().take_while(|(key, _)| *key == name);
+                let mut last_within_width_here =
+                    round.last_within_width.iter().rev().take_while(|(key, _)| *key == name);
                 let has_due_beyond_width =
-                    last_tried_here.any(|(_, last)| queue.due.last() > Some(last));
+                    last_within_width_here.any(|(_, last)| queue.due.last() > Some(last));
                 if has_due_beyond_width {
-                    round.skipping_keys.insert(name.clone());
+                    round.out_of_turn_keys.insert(name.clone());
                 }
                 numbers.extend(&queue.due);
             }
@@ -470,7 +473,7 @@ impl WaitTable {
         for name in &round.keys {
             let Some(queue) = self.queues.get_mut(name) else { continue };
             queue.round = Some(RoundInFlight { was_fed: std::mem::take(&mut queue.is_fed) });
-            queue.is_skipping = round.skipping_keys.contains(name);
+            queue.tries_waiter_out_of_turn = round.out_of_turn_keys.contains(name);
             queue.rounds_passed_over =
                 if queue.due.is_empty() { 0 } else { queue.rounds_passed_over.saturating_add(1) };
         }
