@@ -59,8 +59,8 @@ pub(super) struct ConflictsArgs {
 struct ConflictsResponse {
     #[serde(default)]
     conflicts: Vec<Conflict>,
-    #[serde(default)]
     /// The most records that one member has dropped for lack of room.
+    #[serde(default)]
     dropped: u64,
     /// The members that could not be asked.
     unanswered: Vec<Unanswered>,

@@ -64,12 +64,12 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     let data = stored::directory_for("--join", settings)?;
     // The stored settings begin with a line that names the redeemed code. Look for that line, so that the same command
     // restarts the node long after the code has expired.
-    let heading = heading(code);
+    let code_line = heading(code);
     // With `--merge`, an existing secret must stay until the merge has worked. So the new one goes into separate files.
     let replaces_secret = settings.merge && JoinFiles::JOINED.secret_file(data).exists();
     let target = if replaces_secret { JoinFiles::MERGING } else { JoinFiles::JOINED };
     let has_code =
-        |files: &JoinFiles| files.has_line(data, &heading) && files.secret_file(data).exists();
+        |files: &JoinFiles| files.has_line(data, &code_line) && files.secret_file(data).exists();
     if let Some(stored) = [JoinFiles::JOINED, target].into_iter().find(has_code) {
         return Ok(stored);
     }
@@ -78,7 +78,7 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     check_unused(data, settings)?;
     let Admission { inviter, secret, settings: shared } = redeem_code(settings, code).await?;
     let mut local_settings =
-        heading + if program == JoiningProgram::FaceTwit { BY_FACETWIT } else { "" };
+        code_line + if program == JoiningProgram::FaceTwit { BY_FACETWIT } else { "" };
     local_settings += &stored::name_toml(settings, data);
     let text = local_settings + &shared;
     // Store only settings that this release can parse, or every later start would fail.
@@ -113,7 +113,7 @@ fn check_unused(data: &Path, settings: &Settings) -> Result<(), Exit> {
 async fn redeem_code(settings: &Settings, code: Code) -> Result<Admission, Exit> {
     let name = settings.name();
     let peers: Vec<_> = settings.peer.iter().flatten().collect();
-    let browses = peers.is_empty() && settings.discovery != Some(LookOnLan::Off);
+    let searches_lan = peers.is_empty() && settings.discovery != Some(LookOnLan::Off);
     let mut addresses = Vec::new();
     for peer in peers {
         match (peer.host.as_str(), peer.port).to_socket_addrs() {
@@ -121,14 +121,15 @@ async fn redeem_code(settings: &Settings, code: Code) -> Result<Admission, Exit>
             Err(error) => eprintln!("warning: cannot resolve {peer}: {error}"),
         }
     }
-    let mut likely_addresses = Vec::new();
+    let mut default_local_addresses = Vec::new();
     if settings.peer.iter().flatten().next().is_none() {
         addresses = siblings::running_addresses(settings);
-        likely_addresses
+        default_local_addresses
             .extend(Instance::all().take(LOCAL_INSTANCES).map(siblings::default_address));
     }
-    let lan = browses.then(|| settings.listen_with_secret());
-    let failures = match joined::redeem(code, &name, likely_addresses, addresses, lan).await {
+    let lan = searches_lan.then(|| settings.listen_with_secret());
+    let failures = match joined::redeem(code, &name, default_local_addresses, addresses, lan).await
+    {
         Ok(admission) => return Ok(admission),
         Err(error @ JoinError::WrongCode) => return Err(Exit::Refused.because(error)),
         Err(error @ JoinError::Unreadable) => return Err(Exit::Failed.because(error)),
@@ -137,7 +138,7 @@ async fn redeem_code(settings: &Settings, code: Code) -> Result<Admission, Exit>
     };
     let mut text = failures.explain("`quorumor invite`", "--peer");
     let has_only_local_attempts = failures.0.keys().all(|address| address.ip().is_loopback());
-    if browses && has_only_local_attempts {
+    if searches_lan && has_only_local_attempts {
         text += "\nmDNS found no node on the LAN. Without multicast, pass the --peer that the inviter prints.";
     }
     Err(Exit::Unreachable.because(text))

@@ -174,8 +174,10 @@ fn parse_command() -> Command {
             given.ids().any(|it| it == id)
                 && given.value_source(id) == Some(ValueSource::CommandLine)
         };
-        let other_ways = [("address", "ADDR"), ("redis", "--resp")];
-        other_ways.into_iter().find(|(id, _)| name != "status" && is_typed("http") && is_typed(id))
+        let address_arguments = [("address", "ADDR"), ("redis", "--resp")];
+        address_arguments
+            .into_iter()
+            .find(|(id, _)| name != "status" && is_typed("http") && is_typed(id))
     });
     if let Some((_, other)) = second_address {
         Cli::command()

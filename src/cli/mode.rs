@@ -200,8 +200,8 @@ fn progress_message(strong: &Value) -> Option<String> {
         return Some(format!("waiting for {}", waits_for.join(", ")));
     }
     // `posture` says how the node answers requests, and `held` means that it pauses them.
-    let is_held = strong.get("posture").and_then(Value::as_str) == Some("held");
-    is_held.then(|| "client requests are paused".to_owned())
+    let are_requests_paused = strong.get("posture").and_then(Value::as_str) == Some("held");
+    are_requests_paused.then(|| "client requests are paused".to_owned())
 }
 
 async fn show(args: &ModeArgs) -> Exit {

@@ -189,7 +189,7 @@ fn disable_purge_delay_if_low_memory(limit: Option<usize>) {
 /// and `--join`.
 async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Exit> {
     let settings = args.settings.with_config_file(args.config.as_deref())?;
-    check_free(&settings, args.create, args.join.is_some())?;
+    check_not_in_use(&settings, args.create, args.join.is_some())?;
     // The banner describes the directory as it was found, so examine it before anything is stored in it.
     let is_new = settings.data_directory().is_some_and(last_directory::is_new);
     let existing_data_notice =
@@ -220,7 +220,11 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
 
 /// Refuses to start if the data directory or one of the ports is in use. If the settings are also invalid, it returns
 /// `Ok`, so that the start goes on and reports that more important error instead.
-fn check_free(settings: &Settings, has_create_flag: bool, has_join_flag: bool) -> Result<(), Exit> {
+fn check_not_in_use(
+    settings: &Settings,
+    has_create_flag: bool,
+    has_join_flag: bool,
+) -> Result<(), Exit> {
     let data = settings.data_directory();
     // The default listen address depends on whether the node has a secret. `--create` and `--join` have not run yet, so
     // predict that.
@@ -235,7 +239,7 @@ fn check_free(settings: &Settings, has_create_flag: bool, has_join_flag: bool) -
             ("--http", settings.http()),
         ]
     };
-    let is_valid = || {
+    let are_settings_valid = || {
         (has_secret || settings.listen_with(has_secret).ip().is_loopback())
             && settings.secret_file.as_deref().is_none_or(|file| Secret::read(file).is_ok())
             && problems(settings).next().is_none()
@@ -248,7 +252,7 @@ fn check_free(settings: &Settings, has_create_flag: bool, has_join_flag: bool) -
     // node that has those ports. So add a hint on how to do that. If the directory is locked, the report already
     // suggests an instance.
     let has_cluster_or_peers = (has_secret && !has_create_flag) || !settings.peer.is_empty();
-    match occupied::in_use_message(data, &addresses(settings), suggested_instance).filter(|_| is_valid()) {
+    match occupied::in_use_message(data, &addresses(settings), suggested_instance).filter(|_| are_settings_valid()) {
     None => Ok(()),
     Some(report) if is_locked || has_cluster_or_peers => Err(Exit::Failed.because(report)),
         Some(report) if data.is_none() => Err(Exit::Failed.because(format!(

@@ -90,9 +90,10 @@ impl Plan {
     /// Builds the plan for these flags. `baseline` is an earlier report to compare with. Load parameters that the user
     /// did not give may come from it.
     pub(super) fn of(options: &Options, baseline: Option<&Baseline>) -> Result<Self, String> {
-        let (more, is_attached) = (&options.more, options.endpoint().is_some());
+        let (extra_flags, is_attached) = (&options.more, options.endpoint().is_some());
         let mut axes = requested_axes(options)?;
-        let stores = more.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
+        let stores =
+            extra_flags.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
         check_lists(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
         let mut config = build_config(&options.args, &axes).map_err(|error| error.to_string())?;
         apply_profile_defaults(options, &mut config);
@@ -175,23 +176,23 @@ impl Plan {
 
 /// The axes that the flags give, before any default list is added.
 fn requested_axes(options: &Options) -> Result<Axes, String> {
-    let more = &options.more;
-    let replicas = more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT));
+    let extra_flags = &options.more;
+    let replicas = extra_flags.replicas.or(extra_flags.shards.map(|_| Layout::REPLICAS_DEFAULT));
     Ok(Axes {
-        voters: more.voters.clone(),
+        voters: extra_flags.voters.clone(),
         // Without `--nodes`, each value of `--voters` also sets the cluster size, so that every node votes.
-        do_all_vote: !more.voters.is_empty() && options.args.nodes.is_none(),
-        programs: more.program.clone(),
-        mixes: more.workload.clone(),
-        read_at: more.read_at.clone(),
-        losses: more.loss.clone(),
-        downs: more.down.clone(),
-        topologies: more.topology.clone(),
-        missed: more.missed.clone(),
-        clocks: more.clock.clone(),
-        layout: parse::layout(more.shards, replicas)?,
+        do_all_vote: !extra_flags.voters.is_empty() && options.args.nodes.is_none(),
+        programs: extra_flags.program.clone(),
+        mixes: extra_flags.workload.clone(),
+        read_at: extra_flags.read_at.clone(),
+        losses: extra_flags.loss.clone(),
+        downs: extra_flags.down.clone(),
+        topologies: extra_flags.topology.clone(),
+        missed: extra_flags.missed.clone(),
+        clocks: extra_flags.clock.clone(),
+        layout: parse::layout(extra_flags.shards, replicas)?,
         // In `failover`, a node that is going to fail has clients until it does.
-        failing_node_has_clients: more.question.as_deref() == Some("failover"),
+        failing_node_has_clients: extra_flags.question.as_deref() == Some("failover"),
         ..options.lists.axes.clone()
     })
 }
@@ -266,12 +267,12 @@ fn drop_total_failures(points: &mut Vec<Point>) {
 /// fit into memory.
 fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
     // `--voters` selects strong mode, and axes that vary gossip select eventual mode. That counts as the user's choice.
-    let is_large =
+    let is_limited =
         has_large_defaults(args, axes) && axes.voters.is_empty() && !axes.varies_gossip();
     let count_before = points.len();
-    points.retain(|it| !is_large || !it.is_strong() || check_memory(it).is_ok());
+    points.retain(|it| !is_limited || !it.is_strong() || check_memory(it).is_ok());
     let has_strong = points.iter().any(Point::is_strong);
-    let is_left_out = is_large && (points.len() < count_before || !has_strong);
+    let is_left_out = is_limited && (points.len() < count_before || !has_strong);
     is_left_out.then(|| {
         format!(
             "Strong mode is left out{}: above {FULL_DEFAULTS_NODES_MAX} nodes its cost grows too fast. To run it, pass \

@@ -93,9 +93,9 @@ enum Attempt {
 /// The result of a paged copy that did not fail.
 enum PagedOutcome {
     /// The key was copied completely. `expiring_fields` counts the hash fields that lost a TTL.
-    Whole { ttl: Ttl, expiring_fields: u64 },
+    Complete { ttl: Ttl, expiring_fields: u64 },
     /// A client has written this key at the target, so the copy leaves it alone.
-    Kept,
+    Skipped,
     /// The key no longer exists at the source.
     Gone,
 }
@@ -258,12 +258,15 @@ impl Copier<'_> {
                 self.copy_paged(key, Attempt::First)?;
             }
             if bytes >= BATCH_BYTES {
-                self.copy_batch(&std::mem::take(&mut whole_keys), &std::mem::take(&mut reads))?;
+                self.copy_whole_keys(
+                    &std::mem::take(&mut whole_keys),
+                    &std::mem::take(&mut reads),
+                )?;
                 self.write_combined(std::mem::take(&mut transactions))?;
                 bytes = 0;
             }
         }
-        self.copy_batch(&whole_keys, &reads)?;
+        self.copy_whole_keys(&whole_keys, &reads)?;
         self.write_combined(transactions)
     }
 
@@ -378,7 +381,7 @@ impl Copier<'_> {
     }
 
     /// Copies keys that are small enough to read whole. `reads` has two commands per key, for its value and its TTL.
-    fn copy_batch(&mut self, keys: &[&Key], reads: &[Cmd]) -> Result<(), Error> {
+    fn copy_whole_keys(&mut self, keys: &[&Key], reads: &[Cmd]) -> Result<(), Error> {
         let requested_at = self.source_time();
         let mut replies = self.source.pipeline(reads)?;
         let (mut values, mut field_ttl_queries) = (Vec::new(), Vec::new());
@@ -514,20 +517,20 @@ impl Copier<'_> {
             Ok(Some(target_length)) => self.finish_paged(key, guard, target_length)?,
             // The marked key now has a client's data, so there is nothing left to resume.
             Ok(None) if is_marked => {
-                partial::unmark(self.target, &key.name).map(|()| Ok(PagedOutcome::Kept))?
+                partial::unmark(self.target, &key.name).map(|()| Ok(PagedOutcome::Skipped))?
             }
-            other => other.map(|_| PagedOutcome::Kept),
+            other => other.map(|_| PagedOutcome::Skipped),
         };
         if let Err(error @ Error::Unreachable { .. }) = outcome {
             return Err(error);
         }
         self.target.execute(&[cmd("UNWATCH")])?;
         match outcome {
-            Ok(PagedOutcome::Whole { ttl, expiring_fields }) => {
+            Ok(PagedOutcome::Complete { ttl, expiring_fields }) => {
                 self.summary.record_dropped_field_ttls(expiring_fields);
                 return self.record_present(&key.name, Outcome::Copied, ttl);
             }
-            Ok(PagedOutcome::Kept) => self.summary.record(&key.name, Ok(Outcome::Skipped)),
+            Ok(PagedOutcome::Skipped) => self.summary.record(&key.name, Ok(Outcome::Skipped)),
             other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
         }
         Ok(())
@@ -561,8 +564,8 @@ impl Copier<'_> {
                 // another run may have finished the key without seeing the mark, and so without removing it. If the key
                 // is at least as long as the source's, assume that it is complete, and skip it. If it is shorter, or is
                 // a stream, fail it so that the user decides.
-                let may_be_whole = target_length >= key.length && kind != Kind::Stream;
-                return if may_be_whole { Ok(None) } else { Err(Error::Diverged) };
+                let may_be_complete = target_length >= key.length && kind != Kind::Stream;
+                return if may_be_complete { Ok(None) } else { Err(Error::Diverged) };
             }
         }
         partial::mark(self.target, name).map(|()| Some(target_length))
@@ -579,11 +582,11 @@ impl Copier<'_> {
         target_length: usize,
     ) -> Result<Result<PagedOutcome, Error>, Error> {
         let name = key.target_name();
-        let mut pages = PageWriter::new(&mut *self.target, key, guard, target_length);
+        let mut page_writer = PageWriter::new(&mut *self.target, key, guard, target_length);
         // Write through `page_writer`, which fails with `Error::Changed` once a client has written to the key.
         let mut copier = Copier {
             source: &mut *self.source,
-            target: &mut pages,
+            target: &mut page_writer,
             expected_keys: &mut *self.expected_keys,
             summary: &mut *self.summary,
             ..*self
@@ -591,18 +594,18 @@ impl Copier<'_> {
         let mut outcome = copier.write_pages(key, target_length);
         let rolled_back = match &outcome {
             Err(error @ Error::Unreachable { .. }) => return Err(error.clone()),
-            Ok(PagedOutcome::Whole { .. }) => Ok(()),
-            _ => pages.roll_back(),
+            Ok(PagedOutcome::Complete { .. }) => Ok(()),
+            _ => page_writer.roll_back(),
         };
         match rolled_back {
             // A client created the key before our first page. The key has none of our elements, so it counts as
             // skipped.
             Err(Error::Changed)
                 if target_length == 0
-                    && !pages.has_written()
+                    && !page_writer.has_written()
                     && matches!(outcome, Err(Error::Changed)) =>
             {
-                outcome = Ok(PagedOutcome::Kept);
+                outcome = Ok(PagedOutcome::Skipped);
             }
             // A client's write has stopped the rollback. If the key still exists, it is partial and stays marked.
             Err(Error::Changed) => {
@@ -639,9 +642,9 @@ impl Copier<'_> {
         }
         let Some(ttl) = self.write_ttl(key)? else { return Ok(PagedOutcome::Gone) };
         Ok(if self.rename_draft(key)? {
-            PagedOutcome::Whole { ttl, expiring_fields }
+            PagedOutcome::Complete { ttl, expiring_fields }
         } else {
-            PagedOutcome::Kept
+            PagedOutcome::Skipped
         })
     }
 

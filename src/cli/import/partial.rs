@@ -146,7 +146,7 @@ impl<'a> PageWriter<'a> {
     /// elements that the target has, a page at a time.
     pub(super) fn roll_back(&mut self) -> Result<(), Error> {
         let (name, kind, page) = (self.key.target_name(), self.key.kind, self.key.page_elements());
-        let delete = |pages: &mut dyn CommandExecutor| pages.execute(&[command("DEL", name)]);
+        let delete = |executor: &mut dyn CommandExecutor| executor.execute(&[command("DEL", name)]);
         if self.guard != Guard::Watch {
             return delete(self);
         }

@@ -24,7 +24,7 @@ use crate::text::{distinguish, printable};
 const PAUSE_DIVISOR: u32 = 20;
 
 /// The timeout of the fallback `WAIT`. It is used at a 0.5.0 node, for peers whose links are too slow to answer a poll.
-const SLOW_LINK_TIME: Duration = Duration::from_secs(5);
+const FALLBACK_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The write's progress at one replica.
 #[derive(Serialize)]
@@ -97,7 +97,7 @@ fn poll_replicas(
         let is_silent = |it: &Member| it.field("state") == "silent";
         let is_away = |it: &Member| is_silent(it) && !up.contains(it.field("node"));
         let timeout_ms =
-            limit.saturating_sub(sent.elapsed()).min(SLOW_LINK_TIME).as_millis() as u64;
+            limit.saturating_sub(sent.elapsed()).min(FALLBACK_WAIT_TIMEOUT).as_millis() as u64;
         let peers = traced.len().saturating_sub(1);
         // A node of release 0.5.0, which reports no arrival times, lists a peer on a slow link as silent in every poll.
         // If only such peers are left, ask with `WAIT` instead, which gives them more time.
