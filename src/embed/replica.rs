@@ -127,8 +127,8 @@ impl MemberHandle {
         let mut waiting_since = None;
         loop {
             self.check_running()?;
-            if self.admits(operation) {
-                return self.execute_admitted(operation).await;
+            if self.is_ready_for(operation) {
+                return self.execute_now(operation).await;
             }
             if waiting_since.get_or_insert_with(Instant::now).elapsed() >= LOADING_WAIT_MAX {
                 return Err(Error::Loading);
@@ -137,7 +137,7 @@ impl MemberHandle {
         }
     }
 
-    async fn execute_admitted(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
+    async fn execute_now(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
         let node = &self.node;
         if node.home().state().service == ServiceState::Halted {
             return Err(Error::Unavailable(node.halted().await));
@@ -166,7 +166,7 @@ impl MemberHandle {
     }
 
     /// Whether the node's data is complete enough for the operation. A plain `SET` reads nothing, so it never waits.
-    fn admits(&self, operation: &Operation<'_>) -> bool {
+    fn is_ready_for(&self, operation: &Operation<'_>) -> bool {
         matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }))
             || self.is_loaded()
     }

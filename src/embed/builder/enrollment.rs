@@ -60,10 +60,10 @@ impl Builder {
         };
         let data = self.data_dir.clone();
         // The first line of the settings file names the code that was used.
-        let heading = code.map(joined::heading).unwrap_or_default();
+        let code_line = code.map(joined::heading).unwrap_or_default();
         // Resume with a stored secret, unless the program passes a code other than the one that obtained it.
         if let Some(data) = data.as_deref().filter(|it| JoinFiles::JOINED.secret_file(it).exists())
-            && (code.is_none() || JoinFiles::JOINED.has_line(data, &heading))
+            && (code.is_none() || JoinFiles::JOINED.has_line(data, &code_line))
         {
             return self.resume(data).map(Some);
         }
@@ -89,7 +89,7 @@ impl Builder {
         self.adopt_settings(&settings, needs_peers)
             .map_err(|_| Error::start(JoinError::Unreadable))?;
         if let Some(directory) = directory {
-            let text = heading
+            let text = code_line
                 + BUILDER_MARKER
                 + &joined::toml_line("name", self.name.clone())
                 + &settings;
