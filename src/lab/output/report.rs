@@ -168,7 +168,7 @@ pub struct Report {
 
 /// A JSON object with the fields of report format 1, followed by those that later formats add.
 #[derive(Serialize)]
-struct Extended<'a, Base, More> {
+struct WithLaterFields<'a, Base, More> {
     #[serde(flatten)]
     base: &'a Base,
     #[serde(flatten)]
@@ -178,12 +178,13 @@ struct Extended<'a, Base, More> {
 impl Serialize for Report {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let runs = self.runs.iter().enumerate();
-        let runs: Vec<_> =
-            runs.map(|(index, base)| Extended { base, more: self.details.get(index) }).collect();
+        let runs: Vec<_> = runs
+            .map(|(index, base)| WithLaterFields { base, more: self.details.get(index) })
+            .collect();
         let totals = |index: usize| self.rows.get(index).map(|row| &row.totals);
         let rows = self.configurations.iter().enumerate();
-        let rows: Vec<Extended<'_, _, Totals>> =
-            rows.map(|(index, base)| Extended { base, more: totals(index) }).collect();
+        let rows: Vec<WithLaterFields<'_, _, Totals>> =
+            rows.map(|(index, base)| WithLaterFields { base, more: totals(index) }).collect();
         let mut report = serializer.serialize_struct("Report", 11)?;
         report.serialize_field("verdict", &self.verdict)?;
         report.serialize_field("runs", &runs)?;
@@ -640,7 +641,7 @@ impl<'a> ResultsTable<'a> {
 
     fn base_cells(&self, row: &Row) -> Vec<String> {
         let (summary, conditions) = (&row.summary, &row.totals.conditions);
-        let to_all = &row.totals.issue_to_all_ms;
+        let issue_to_all = &row.totals.issue_to_all_ms;
         let mut cells = vec![
             printable(&summary.profile),
             summary.nodes.to_string(),
@@ -650,7 +651,10 @@ impl<'a> ResultsTable<'a> {
         ];
         cells.extend(self.has_modes.then(|| row.mode_name()));
         cells.push(summary.verdict.word().to_owned());
-        cells.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(format_median));
+        cells.extend(
+            [issue_to_all.p50, issue_to_all.p90, issue_to_all.p99, issue_to_all.max.worst()]
+                .map(format_median),
+        );
         cells.extend([summary.ack_ms.p50, summary.ack_ms.p99].map(format_median));
         cells.extend([
             format_median(row.acked_per_second()),
@@ -660,7 +664,7 @@ impl<'a> ResultsTable<'a> {
         cells.extend([row.messages_per_write(), row.bytes_per_write()].map(format_median));
         cells.push(summary.conflicts.to_string());
         if self.has_several_runs {
-            cells.extend([to_all.p50, to_all.p99].map(format_range));
+            cells.extend([issue_to_all.p50, issue_to_all.p99].map(format_range));
         }
         if let Some(expected) = summary.theory_ms {
             let (low, high) = (short(expected.run_p50_low), short(expected.run_p50_high));

@@ -53,21 +53,21 @@ impl<'a> Findings<'a> {
     /// Answers the question called `name`. If there is none, or the rows cannot answer it, answers the first question
     /// that fits them, or else gives plain ratios.
     pub(in crate::lab) fn of(rows: &'a [Row], name: Option<&str>) -> Self {
-        let all = Vec::from_iter(rows);
-        let mut user_varied = Parameter::varied_in(&all);
-        user_varied.retain(|parameter| parameter.headline_value(&all).is_none());
+        let all_rows = Vec::from_iter(rows);
+        let mut user_varied = Parameter::varied_in(&all_rows);
+        user_varied.retain(|parameter| parameter.headline_value(&all_rows).is_none());
         let studies = SPECIFIC.into_iter().chain(GENERAL).filter_map(Question::study);
         // A question's study fits the rows if it compares every user-varied parameter, and its answer would use every
         // row.
         let mut fitting = studies.filter(|study| {
-            user_varied.iter().all(|parameter| study.compares(*parameter, &all))
-                && all.iter().all(|row| {
-                    is_quorumor_without_guarantee(row) && (study.topic.includes_row)(row, &all)
+            user_varied.iter().all(|parameter| study.compares(*parameter, &all_rows))
+                && all_rows.iter().all(|row| {
+                    is_quorumor_without_guarantee(row) && (study.topic.includes_row)(row, &all_rows)
                 })
         });
-        let try_answer = |study: &Study| Some((study.topic, study.answer_text(&all)?));
+        let try_answer = |study: &Study| Some((study.topic, study.answer_text(&all_rows)?));
         let named = name.and_then(Question::named);
-        let is_attached = all.iter().any(|it| it.runs[0].is_attached());
+        let is_attached = all_rows.iter().any(|it| it.runs[0].is_attached());
         // Three questions have a separate study for measurements of a running cluster (`--attach`).
         let study = match name.filter(|_| is_attached) {
             Some("gossip") => Some(&gossip::ATTACHED),
@@ -81,13 +81,13 @@ impl<'a> Findings<'a> {
             unanswerable.map(|it| format!("these rows cannot answer `{}`.", it.name)),
         );
         let answered = answered.or_else(|| fitting.find_map(try_answer));
-        let views = collect_views(answered.as_ref().map(|(topic, _)| *topic), &all);
+        let views = collect_views(answered.as_ref().map(|(topic, _)| *topic), &all_rows);
         sentences.push(match answered {
             Some((_, answer)) => answer,
-            None => ratio_text(&user_varied, &all),
+            None => ratio_text(&user_varied, &all_rows),
         });
-        sentences.extend(attached::remarks(&all, name).filter(|_| is_attached));
-        sentences.extend(losses::remarks(&all));
+        sentences.extend(attached::remarks(&all_rows, name).filter(|_| is_attached));
+        sentences.extend(losses::remarks(&all_rows));
         sentences.retain(|it| !it.is_empty());
         Self { text: paragraph("", sentences), views }
     }

@@ -55,10 +55,10 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         _ if beats(OLDER_WON, lamport, hybrid) => "Lamport clocks followed real time better here.",
         _ => "that is no clear difference.",
     };
-    let shares = format!(
+    let percentages = format!(
         "the older write won {} of the overwrites with Lamport clocks, and {} with hybrid clocks.",
         OLDER_WON.formatted(lamport),
         OLDER_WON.formatted(hybrid)
     );
-    Some(vec![shares, conclusion.to_owned()])
+    Some(vec![percentages, conclusion.to_owned()])
 }

@@ -56,11 +56,14 @@ fn describe_conflicts(rows: &[&Row]) -> Option<String> {
     let affected = || rows.iter().filter(|row| row.has_conflicts());
     let shares = affected().filter_map(|row| Some((CONFLICTS.value(row)?, row)));
     let (_, row) = shares.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
-    let bound = if affected().count() > 1 { "up to " } else { "" };
+    let qualifier = if affected().count() > 1 { "up to " } else { "" };
     let scope = if row.runs[0].result.relies_on_rounds() {
         "with rounds alone".to_owned()
     } else {
         format!("in {} mode", row.summary.consistency)
     };
-    Some(format!("Conflicts discarded {bound}{} of the writes {scope}.", CONFLICTS.formatted(row)))
+    Some(format!(
+        "Conflicts discarded {qualifier}{} of the writes {scope}.",
+        CONFLICTS.formatted(row)
+    ))
 }

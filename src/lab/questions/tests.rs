@@ -200,9 +200,9 @@ fn reads_reports_each_latency_and_where_reads_were_stale() {
         ([1, 40], "Reads were stale at the primary (1.00 %) and locally (40.0 %)."),
         ([0, 0], "No read was stale."),
     ] {
-        let row = |location, ms, share| {
+        let row = |location, ms, stale_percent| {
             strong(
-                json!({"read_at": location, "read_p50_ms": ms, "stale_reads": stale_reads(share)}),
+                json!({"read_at": location, "read_p50_ms": ms, "stale_reads": stale_reads(stale_percent)}),
             )
         };
         check(
@@ -248,8 +248,8 @@ fn operations_names_the_mode_that_sends_fewer_bytes() {
 fn layouts_reports_the_memory_and_the_failures_survived() {
     let row = |name, bytes, survived| {
         let availability = Vec::from_iter((1..=3).map(|failures| {
-            let share = if failures <= survived { 100 } else { 50 };
-            json!({"failures": failures, "mean_percent": 100, "worst_percent": share, "worst_nodes": [], "worst_is_exact": true})
+            let worst_percent = if failures <= survived { 100 } else { 50 };
+            json!({"failures": failures, "mean_percent": 100, "worst_percent": worst_percent, "worst_nodes": [], "worst_is_exact": true})
         }));
         json!({"layout": {
             "name": name, "shards": 1, "replicas": 1, "availability": availability, "memory_bytes_max": bytes,

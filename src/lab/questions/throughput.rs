@@ -57,12 +57,12 @@ pub(in crate::lab) fn choose_and_answer(
         Experiment::FixedRate(_) => None,
     };
     let named = report.question.as_deref().and_then(Question::named).and_then(study_of);
-    let mut fitting = LECTURE.into_iter().filter_map(study_of).chain([&FALLBACK]);
+    let mut candidates = LECTURE.into_iter().filter_map(study_of).chain([&FALLBACK]);
     let answer_if_named = |study| try_answer(study, true);
     let answer_if_fitting = |study| try_answer(study, false);
     let (study, answer) = named
         .and_then(answer_if_named)
-        .or_else(|| fitting.find_map(answer_if_fitting))
+        .or_else(|| candidates.find_map(answer_if_fitting))
         .unwrap_or((&FALLBACK, "Several lists vary, so nothing is ranked.".to_owned()));
     let problem = match (&report.error, rows.iter().find(|it| !it.has_converged)) {
         (Some(error), _) => format!("the comparison is incomplete: {}", printable(error)),

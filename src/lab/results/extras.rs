@@ -231,9 +231,9 @@ impl Measures {
     /// missed, and the messages per operation, are averaged. The worst hop time and the voters down take the maximum,
     /// and other measured values the median. Values that follow from the configuration come from the first run.
     pub(in crate::lab) fn combine(runs: &[Self]) -> Self {
-        let pooled = |share: fn(&Self) -> Option<f64>| {
+        let mean = |number: fn(&Self) -> Option<f64>| {
             // Despite its name, this `median` is the weighted mean. Every run has the weight 1.
-            Spread::pooled(runs.iter().map(|it| (share(it), 1))).median
+            Spread::pooled(runs.iter().map(|it| (number(it), 1))).median
         };
         let median = |number: fn(&Self) -> Option<f64>| {
             Spread::of(&runs.iter().map(number).collect::<Vec<_>>()).median
@@ -244,12 +244,12 @@ impl Measures {
         Self {
             reads: sum(|it| it.reads),
             reads_unanswered: sum(|it| it.reads_unanswered),
-            messages_per_operation: pooled(|it| it.messages_per_operation),
+            messages_per_operation: mean(|it| it.messages_per_operation),
             read_p50_ms: median(|it| it.read_p50_ms),
             read_p99_ms: median(|it| it.read_p99_ms),
             voters_down: runs.iter().filter_map(|it| it.voters_down).max(),
-            pairs_available_percent: pooled(|it| it.pairs_available_percent),
-            rumor_missed_percent: pooled(|it| it.rumor_missed_percent),
+            pairs_available_percent: mean(|it| it.pairs_available_percent),
+            rumor_missed_percent: mean(|it| it.rumor_missed_percent),
             hops_p50_ms: median(|it| it.hops_p50_ms),
             hops_max_ms: runs.iter().filter_map(|it| it.hops_max_ms).reduce(f64::max),
             repair_p50_ms: median(|it| it.repair_p50_ms),

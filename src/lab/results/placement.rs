@@ -151,9 +151,9 @@ impl ShardNodes {
             }
         }
         let ids: BTreeSet<_> = voters.iter().filter_map(|node| hosts.id(*node)).collect();
-        let has_voters_only_if_strong = is_strong != voters.is_empty();
+        let voters_match_mode = is_strong != voters.is_empty();
         let all_agree = voter_lists.iter().all(|list| *list == ids);
-        (has_voters_only_if_strong && all_agree).then_some(voters)
+        (voters_match_mode && all_agree).then_some(voters)
     }
 }
 

@@ -137,19 +137,19 @@ impl Plots {
             observed.peers.get(node).cloned().unwrap_or_else(|| format!("n{}", node + 1))
         };
         // The acknowledged writes as (time to all nodes, index), the fastest first.
-        let mut ranked = Vec::new();
+        let mut writes_by_speed = Vec::new();
         for (index, write) in history.writes.iter().enumerate() {
             let Some(issued) = write.acked.and(write.issued) else { continue };
             let arrivals =
                 history.visible.iter().map(|(_, times)| times[index].unwrap_or(Duration::MAX));
-            ranked.extend(arrivals.max().map(|last| (last.saturating_sub(issued), index)));
+            writes_by_speed.extend(arrivals.max().map(|last| (last.saturating_sub(issued), index)));
         }
-        ranked.sort_unstable();
+        writes_by_speed.sort_unstable();
         let at_rank = |rank: usize| {
-            let &(_, index) = ranked.get(rank)?;
+            let &(_, index) = writes_by_speed.get(rank)?;
             Propagation::new(history, index, &observed.routes, &name)
         };
-        let last = ranked.len().saturating_sub(1);
+        let last = writes_by_speed.len().saturating_sub(1);
 
         let last_issue = history.writes.iter().filter_map(|write| write.issued).max();
         let seconds =

@@ -286,10 +286,10 @@ impl Recorder {
             }
             last
         };
-        let (visible_everywhere, by_stamp) =
+        let (reached_all_at, by_stamp) =
             (last_arrivals(self.reached_by), last_arrivals(ReachedBy::Stamp));
         let shard_writes = self.writes.iter().filter(|it| is_in_shard(it.lock().planned.key));
-        for ((trace, at), by_stamp) in shard_writes.zip(&visible_everywhere).zip(by_stamp) {
+        for ((trace, at), by_stamp) in shard_writes.zip(&reached_all_at).zip(by_stamp) {
             let mut trace = trace.lock();
             let is_held_everywhere = !live.is_empty()
                 && final_states.iter().flatten().all(|final_state| final_state.holds(&trace));
@@ -297,7 +297,7 @@ impl Recorder {
             trace.everywhere_by_stamp = by_stamp.filter(|_| is_held_everywhere);
         }
         let final_states: Vec<&NodeEnd> = final_states.iter().flatten().collect();
-        classify_writes(&traces, &visible_everywhere, &final_states)
+        classify_writes(&traces, &reached_all_at, &final_states)
     }
 
     /// Adds up what [`Self::finish_keys`] found for each shard.
@@ -362,7 +362,7 @@ impl Recorder {
         let mut sightings = self.sightings[node].lock().clone();
         sightings
             .sort_unstable_by_key(|sighting| (sighting.key, std::cmp::Reverse(sighting.stamp)));
-        let mut order: Vec<(usize, Stamp, usize)> = traces
+        let mut acked_writes: Vec<(usize, Stamp, usize)> = traces
             .iter()
             .enumerate()
             .filter_map(|(write, trace)| {
@@ -370,16 +370,16 @@ impl Recorder {
                 Some((trace.planned.key, stamp, write))
             })
             .collect();
-        order.sort_unstable_by_key(|(key, stamp, _)| (*key, std::cmp::Reverse(*stamp)));
+        acked_writes.sort_unstable_by_key(|(key, stamp, _)| (*key, std::cmp::Reverse(*stamp)));
 
         // Both lists are sorted by key, and then by falling stamp. A sighting of stamp 9 counts for the write with
         // stamp 9, and for all following writes to that key, whose stamps are lower. So one pass over both lists
         // suffices, which keeps the earliest time that it has seen for the current key.
-        let mut visible = vec![None; traces.len()];
+        let mut arrival_times = vec![None; traces.len()];
         let mut sightings = sightings.into_iter().peekable();
         // The current key, and the earliest of its sightings so far.
         let mut earliest: Option<(usize, Duration)> = None;
-        for (key, stamp, write) in order {
+        for (key, stamp, write) in acked_writes {
             earliest = earliest.filter(|(of_key, _)| *of_key == key);
             while let Some(next) =
                 sightings.next_if(|seen| seen.key < key || seen.key == key && seen.stamp >= stamp)
@@ -389,23 +389,23 @@ impl Recorder {
                     earliest = Some((key, at));
                 }
             }
-            visible[write] = earliest.map(|(_, at)| at);
+            arrival_times[write] = earliest.map(|(_, at)| at);
         }
-        visible
+        arrival_times
     }
 }
 
 /// Classifies every write as converged, unfinished, lost or unacknowledged, and collects the times.
 fn classify_writes(
     traces: &[Trace],
-    visible_everywhere: &[Option<Duration>],
+    reached_all_at: &[Option<Duration>],
     final_states: &[&NodeEnd],
 ) -> Measured {
     let (gap, span) = gap_and_span(traces);
     let mut measured =
         Measured { diverged: diverged_nodes(final_states), gap, span, ..Measured::default() };
     let (mut acks, mut from_ack, mut from_issue, mut issue_lags) = (vec![], vec![], vec![], vec![]);
-    for (trace, visible) in traces.iter().zip(visible_everywhere) {
+    for (trace, reached_at) in traces.iter().zip(reached_all_at) {
         let Some(issued) = trace.issued else { continue };
         measured.writes += 1;
         issue_lags.push(issued.saturating_sub(trace.planned.at));
@@ -415,12 +415,12 @@ fn classify_writes(
         measured.in_time += usize::from(took <= AVAILABLE_WITHIN);
         acks.push(took);
         let holders = final_states.iter().filter(|final_state| final_state.holds(trace)).count();
-        match visible {
+        match reached_at {
             _ if holders == 0 => measured.lost += 1,
-            Some(visible) if holders == final_states.len() => {
+            Some(reached_at) if holders == final_states.len() => {
                 measured.converged += 1;
-                from_ack.push(visible.saturating_sub(acked));
-                from_issue.push(visible.saturating_sub(issued));
+                from_ack.push(reached_at.saturating_sub(acked));
+                from_issue.push(reached_at.saturating_sub(issued));
             }
             _ => measured.unfinished += 1,
         }
@@ -447,8 +447,9 @@ fn gap_and_span(traces: &[Trace]) -> (Duration, Duration) {
 /// How many nodes differ from the most common state among the nodes that hold the same writes.
 fn diverged_nodes(final_states: &[&NodeEnd]) -> usize {
     let minority_size = |final_states: Vec<&&NodeEnd>| {
-        let states = groups_of(&final_states, |one, other| one.fingerprint == other.fingerprint);
-        final_states.len() - states.iter().map(Vec::len).max().unwrap_or(0)
+        let by_fingerprint =
+            groups_of(&final_states, |one, other| one.fingerprint == other.fingerprint);
+        final_states.len() - by_fingerprint.iter().map(Vec::len).max().unwrap_or(0)
     };
     let by_writes = groups_of(final_states, |one, other| one.digest_hash == other.digest_hash);
     by_writes.into_iter().map(minority_size).sum()
@@ -773,12 +774,12 @@ impl DeliveryHop {
     pub(in crate::lab) fn all(
         to: usize,
         arrivals: &[Arrival],
-        number: impl Fn(NodeId) -> Option<usize>,
+        node_number: impl Fn(NodeId) -> Option<usize>,
     ) -> impl Iterator<Item = Self> {
         arrivals.iter().filter_map(move |arrival| {
             Some(Self {
                 stamp: arrival.stamp,
-                from: number(arrival.from)?,
+                from: node_number(arrival.from)?,
                 to,
                 carrier: arrival.carrier,
             })

@@ -146,12 +146,12 @@ impl Attached<'_> {
         let runs = Box::pin(self.run_all(&session, &cluster, measurements));
         let result = future::or(fail_on_stop(stop), future::or(runs, session.keep_alive())).await;
         measurements.notes.extend(session.dropout_messages());
-        let closed = session.close().await;
+        let close_result = session.close().await;
         // `axes.methods` are the values of `--strategies`.
         let changes_settings = self.switches_mode(&cluster)
             || !self.axes.methods.is_empty()
             || self.axes.varies_gossip();
-        match &closed {
+        match &close_result {
             Ok(()) if changes_settings => {
                 if matches!(result, Ok(()) | Err(AttachError::Interrupted)) {
                     let mode = cluster.mode;
@@ -166,11 +166,11 @@ impl Attached<'_> {
             ),
         }
         // If both failed, the unrestored cluster is the error to return, and the other error becomes a note.
-        if let (Err(error), Err(AttachError::NotRestored)) = (&result, &closed) {
+        if let (Err(error), Err(AttachError::NotRestored)) = (&result, &close_result) {
             self.announce(format!("Stopped early: {error}."), measurements);
-            return closed;
+            return close_result;
         }
-        result.and(closed)
+        result.and(close_result)
     }
 
     /// Finds the peers, and checks that the comparison can run on them, without changing anything. Returns the session,
@@ -208,10 +208,11 @@ impl Attached<'_> {
         let gossip_settings = |peer: &Description| (peer.spreading, peer.interval, peer.fanout);
         descriptions.retain(|_, other| gossip_settings(other) != gossip_settings(&cluster));
         if !descriptions.is_empty() {
-            let others: Vec<_> = descriptions.keys().map(|peer| names[*peer].as_str()).collect();
-            let (coordinator, others) = (&names[COORDINATOR], others.join(", "));
+            let differing_names: Vec<_> =
+                descriptions.keys().map(|peer| names[*peer].as_str()).collect();
+            let (coordinator, differing_names) = (&names[COORDINATOR], differing_names.join(", "));
             measurements.notes.push(format!(
-                "Gossip settings are shown for {coordinator} and differ at {others}."
+                "Gossip settings are shown for {coordinator} and differ at {differing_names}."
             ));
         }
         Ok((session, cluster))
@@ -502,8 +503,9 @@ impl Attached<'_> {
                 .guarantee
                 .map_or(0, |_| layout.map_or(members, Layout::replicas) / 2),
         };
-        let is_needed = has_overlay || variation.interval.is_some() || variation.fanout.is_some();
-        (is_needed || variation.copies > 0).then_some(variation)
+        let changes_gossip =
+            has_overlay || variation.interval.is_some() || variation.fanout.is_some();
+        (changes_gossip || variation.copies > 0).then_some(variation)
     }
 
     /// Returns the user's workload with the cluster's own mode, size and gossip settings.

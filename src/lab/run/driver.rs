@@ -161,8 +161,9 @@ async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement
         has_voters == point.is_strong()
             && shard.voters.len() >= point.conditions.voters_wanted.unwrap_or(0)
     };
-    let settled = || Placement::read(testbed).filter(|it| it.shards.iter().all(is_in_mode));
-    let placement = match poll_until(testbed, FORMING_TIME_MAX, settled).await {
+    let formed_placement =
+        || Placement::read(testbed).filter(|it| it.shards.iter().all(is_in_mode));
+    let placement = match poll_until(testbed, FORMING_TIME_MAX, formed_placement).await {
         Some(placement) => placement,
         None if point.layout().is_some() => return Err(RunError::NotFormed),
         // Simulated runs cannot fail here, because the public `simulated::measure` returns no error. Go on instead. If
@@ -282,21 +283,22 @@ fn drop_stranded_writes(
         let replicas =
             placement.shards.iter().filter(|it| it.id == shard).flat_map(|it| &it.replicas);
         // For each replica, whether it has the write, or `None` if it has failed.
-        let held = Vec::from_iter(
+        let has_write = Vec::from_iter(
             replicas.map(|node| hosts.with_shard(*node, shard, |replica, _| replica.holds(dot))),
         );
-        let has_failed_replica = held.contains(&None);
+        let has_failed_replica = has_write.contains(&None);
         // At least one replica must be running. If all have failed, the shard's writes stay in the run and count as
         // lost.
-        let live_replicas_lack_it = held.contains(&Some(false)) && !held.contains(&Some(true));
+        let live_replicas_lack_it =
+            has_write.contains(&Some(false)) && !has_write.contains(&Some(true));
         !point.is_strong() && has_failed_replica && live_replicas_lack_it
     };
     let mut stranded = 0;
     for write in &run_state.recorder.history(&[]).writes {
-        let writer_has_failed =
+        let has_writer_failed =
             !outages.stays_up(write.planned.node) || hosts.id(write.planned.node).is_none();
         // Only an acknowledged write has a dot.
-        if write.dot.map_or(writer_has_failed, is_stranded) {
+        if write.dot.map_or(has_writer_failed, is_stranded) {
             stranded += usize::from(write.acked.is_some());
             run_state
                 .recorder
@@ -324,18 +326,18 @@ fn evaluate_shards(
     let written_keys: BTreeMap<_, _> =
         run_state.plan.iter().map(|it| (it.key, key_name(it.key))).collect();
     // The final state of one shard at each node, or `None` where no running replica of it exists.
-    let final_states = |holders: &ShardNodes| -> Vec<_> {
+    let final_states = |shard_nodes: &ShardNodes| -> Vec<_> {
         let final_state = |shard: &Shard, _| {
             let (reader, (digest_hash, fingerprint)) = (shard.reader(), shard.summary());
             let mut stamps = vec![None; shard_of_key.len()];
             for (key, name) in
-                written_keys.iter().filter(|(key, _)| shard_of_key[**key] == holders.id)
+                written_keys.iter().filter(|(key, _)| shard_of_key[**key] == shard_nodes.id)
             {
                 stamps[*key] = reader.stamp(name).map(|(stamp, ..)| stamp);
             }
             NodeEnd { stamps, digest_hash, fingerprint }
         };
-        (0..hosts.size()).map(|node| hosts.with_shard(node, holders.id, final_state)).collect()
+        (0..hosts.size()).map(|node| hosts.with_shard(node, shard_nodes.id, final_state)).collect()
     };
     if point.layout().is_none() {
         observed.final_states = final_states(&placement.shards[0]);
@@ -371,11 +373,11 @@ fn collect_routes(hosts: &impl Hosts, placement: &Placement) -> Vec<DeliveryHop>
 
 /// Decides whether a read was stale: it should have seen a write, and found no write or one with a lower stamp.
 fn check_staleness(read: &AnsweredRead, run_state: &RunState) -> Read {
-    let is_older =
+    let is_older_write =
         |found| run_state.recorder.stamp(found).is_some_and(|stamp| Some(stamp) < read.expected);
     Read {
         after: Duration::ZERO,
-        stale: read.expected.is_some() && read.found.is_none_or(is_older),
+        stale: read.expected.is_some() && read.found.is_none_or(is_older_write),
     }
 }
 
@@ -404,9 +406,10 @@ fn record_reads(
     let summary = Samples::new(reads.iter().map(|read| read.took).collect(), unanswered).summary();
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
     let served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
-    let clients = result.writes + run_state.reads.len();
+    let client_count = result.writes + run_state.reads.len();
     // The field's name calls one client's operations a "pair", even if the client only writes or only reads.
-    measures.pairs_available_percent = Some(rounded(100.0 * served as f64 / clients.max(1) as f64));
+    measures.pairs_available_percent =
+        Some(rounded(100.0 * served as f64 / client_count.max(1) as f64));
     // The remaining figures are reported only by experiments that measure reads.
     if !point.conditions.counts_reads() {
         return;

@@ -30,7 +30,7 @@ use crate::server::rpc::{Request, Response};
 use crate::text::{distinguish, printable};
 
 /// The number of pings in the whole test. They are divided among the pairs of members, within the bounds below.
-const PINGS: usize = 15_000;
+const PINGS_TOTAL: usize = 15_000;
 const PAIR_PINGS_MIN: usize = 3;
 const PAIR_PINGS_MAX: usize = 200;
 
@@ -38,7 +38,7 @@ const PAIR_PINGS_MAX: usize = 200;
 const PING_PAUSE: Duration = Duration::from_millis(2);
 
 /// One transfer lasts this time divided by the number of members, within the bounds below.
-const TRANSFERS_TIME: Duration = Duration::from_secs(16);
+const TRANSFER_TIME_FOR_ALL_MEMBERS: Duration = Duration::from_secs(16);
 const TRANSFER_TIME_MIN: Duration = Duration::from_millis(300);
 const TRANSFER_TIME_MAX: Duration = Duration::from_millis(700);
 
@@ -54,22 +54,22 @@ const HUB_CANDIDATES: usize = 5;
 /// Decides whether two concurrent transfers share a medium. Each one's rate is divided by the rate that it reached
 /// alone, and the two fractions are added. A switch gives 1.0 + 1.0, and one medium about 0.5 + 0.5. A sum below this
 /// limit counts as one medium.
-const SHARED_BELOW: f64 = 1.4;
+const SHARED_MEDIUM_SUM_MAX: f64 = 1.4;
 
 /// A transfer has slowed down if it reaches less than this fraction of its rate alone.
-const SLOWED_BELOW: f64 = 0.9;
+const SLOWED_FRACTION_MAX: f64 = 0.9;
 
 /// Decides whether the hub is wireless too, by comparing two transfers from a wireless member: one to another wireless
 /// member, and one to the hub. The first crosses the air twice, to the access point and back. A transfer to a wired hub
 /// crosses it once, so the first reaches 0.5 of its rate. With a wireless hub both are equally fast. Above this
 /// fraction, the hub may be wireless.
-const WIRELESS_HUB_ABOVE: f64 = 0.75;
+const WIRELESS_HUB_FRACTION_MIN: f64 = 0.75;
 
 /// The highest rate that is tested for a shared medium. Faster transfers may slow each other in the hub's CPU.
 const MEDIUM_MBIT_MAX: f64 = 300.0;
 
 /// A member's send and receive rates count as symmetric if the higher is less than this times the lower.
-const SYMMETRIC_BELOW: f64 = 1.5;
+const SYMMETRIC_RATIO_MAX: f64 = 1.5;
 
 /// A cheap command without effects (it asks for wire levels). An answer shows that the member is still there.
 const LIVENESS_CHECK: Command = Command::Levels;
@@ -199,8 +199,8 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         }
         // In strong mode, list the primary first: a network profile that is saved from this test makes the first member
         // its node 0.
-        let state = self.caller.rpc.snapshots(&[coordinator]).await?.pop().flatten();
-        let primary = state.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
+        let snapshot = self.caller.rpc.snapshots(&[coordinator]).await?.pop().flatten();
+        let primary = snapshot.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
         members.sort_by_key(|(node, _)| Some(*node) != primary);
         let members = members.into_iter().map(|(_, member)| member).collect();
         Ok(Network { members, medium_mbit, ..self.network })
@@ -243,7 +243,7 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         (self.progress)("round trips and loss");
         let size = nodes.len();
         // There are about size² / 2 pairs.
-        let count = (2 * PINGS / (size * size)).clamp(PAIR_PINGS_MIN, PAIR_PINGS_MAX) as u16;
+        let count = (2 * PINGS_TOTAL / (size * size)).clamp(PAIR_PINGS_MIN, PAIR_PINGS_MAX) as u16;
         // Only one member of a pair pings the other. If that were always the lower index, member 0 would do most of the
         // work. So it is the lower index if the sum of both is even, and otherwise the higher.
         let peers_pinged_by = |index: usize| {
@@ -259,7 +259,7 @@ impl<R: MemberRpc> LinkTest<'_, R> {
             (nodes[index], Command::Ping { peers: peers_pinged_by(index), count, pause })
         });
         let outcomes = self.caller.request(commands.collect()).await?;
-        let silent = Vec::from_iter(
+        let silent_members = Vec::from_iter(
             (0..size).filter(|index| outcomes[*index].is_none()).map(|index| nodes[index]),
         );
         for (index, outcome) in outcomes.into_iter().enumerate() {
@@ -270,7 +270,7 @@ impl<R: MemberRpc> LinkTest<'_, R> {
             };
             let results = peers_pinged_by(index).into_iter().zip(echoes_by_peer);
             // A silent member is reported once, above, and not again for each of its pairs.
-            for (peer, echoes) in results.filter(|(peer, _)| !silent.contains(peer)) {
+            for (peer, echoes) in results.filter(|(peer, _)| !silent_members.contains(peer)) {
                 let mut names = [node, peer].map(|id| self.names[&id].clone());
                 names.sort_unstable();
                 match summarize_echoes(echoes, count) {
@@ -318,7 +318,8 @@ impl<R: MemberRpc> LinkTest<'_, R> {
             // A pair with a long round trip needs more time to reach its full rate. It gets that, up to one member's
             // part of the time for all members.
             let ramp_up = Duration::from_secs_f64(RAMP_UP_ROUND_TRIPS * path.round_trip_ms / 1e3);
-            let time = time.max(ramp_up.min(TRANSFERS_TIME / self.names.len() as u32));
+            let time =
+                time.max(ramp_up.min(TRANSFER_TIME_FOR_ALL_MEMBERS / self.names.len() as u32));
             // The receiver performs the transfer, by downloading filler bytes from the sender.
             commands.push((*to, Command::Fetch(*from, time)));
         }
@@ -340,14 +341,15 @@ impl<R: MemberRpc> LinkTest<'_, R> {
     }
 
     fn transfer_time(&self) -> Duration {
-        (TRANSFERS_TIME / self.names.len() as u32).clamp(TRANSFER_TIME_MIN, TRANSFER_TIME_MAX)
+        (TRANSFER_TIME_FOR_ALL_MEMBERS / self.names.len() as u32)
+            .clamp(TRANSFER_TIME_MIN, TRANSFER_TIME_MAX)
     }
 
     /// Runs a short transfer between each pair of the candidates `nodes`, and returns the one whose rates have the
     /// greatest sum.
     async fn find_hub(&self, nodes: &[NodeId]) -> Result<NodeId, AttachError> {
         (self.progress)("looking for the fastest member");
-        let mut sums = vec![0.0; nodes.len()];
+        let mut rate_sums = vec![0.0; nodes.len()];
         for (one, other) in (0..nodes.len()).flat_map(|one| (0..one).map(move |other| (one, other)))
         {
             // Alternate the direction, so that each candidate both sends and receives.
@@ -356,10 +358,11 @@ impl<R: MemberRpc> LinkTest<'_, R> {
             let mut rates =
                 self.run_transfers(&[(nodes[from], nodes[to])], TRANSFER_TIME_MIN).await?;
             let rate = rates.pop().unwrap_or(0.0);
-            sums[one] += rate;
-            sums[other] += rate;
+            rate_sums[one] += rate;
+            rate_sums[other] += rate;
         }
-        let fastest = (0..nodes.len()).max_by(|one, other| sums[*one].total_cmp(&sums[*other]));
+        let fastest =
+            (0..nodes.len()).max_by(|one, other| rate_sums[*one].total_cmp(&rate_sums[*other]));
         Ok(nodes[fastest.unwrap_or(0)])
     }
 
@@ -432,15 +435,17 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         });
         candidates.sort_by(|(_, sends, _), (_, other_sends, _)| sends.total_cmp(other_sends));
         for sender_index in [0, candidates.len().div_ceil(2)] {
-            let Some([(sender, send_rate, _), faster @ ..]) = candidates.get(sender_index..) else {
+            let Some([(sender, send_rate, _), faster_senders @ ..]) =
+                candidates.get(sender_index..)
+            else {
                 break;
             };
             // The members that share a medium with the sender, each with its receive rate alone.
-            let mut sharing = Vec::new();
+            let mut on_same_medium = Vec::new();
             // The receivers are all other candidates, except that the second attempt skips the slowest one. The first
             // attempt has shown that it shares no medium.
             for (receiver, _, receive_rate) in
-                faster.iter().chain(candidates[..sender_index].iter().skip(1))
+                faster_senders.iter().chain(candidates[..sender_index].iter().skip(1))
             {
                 (self.progress)(&format!(
                     "{} and {} at once",
@@ -454,27 +459,27 @@ impl<R: MemberRpc> LinkTest<'_, R> {
                 let is_shared = <[f64; 2]>::try_from(both_rates).is_ok_and(|[to_hub, from_hub]| {
                     let (send_fraction, receive_fraction) =
                         (to_hub / send_rate, from_hub / receive_rate);
-                    send_fraction + receive_fraction < SHARED_BELOW
-                        && send_fraction.max(receive_fraction) < SLOWED_BELOW
+                    send_fraction + receive_fraction < SHARED_MEDIUM_SUM_MAX
+                        && send_fraction.max(receive_fraction) < SLOWED_FRACTION_MAX
                 });
                 if is_shared {
-                    sharing.push((*receiver, *receive_rate));
+                    on_same_medium.push((*receiver, *receive_rate));
                 }
             }
-            let Some(rate) = median(sharing.iter().map(|(_, rate)| *rate)) else { continue };
+            let Some(rate) = median(on_same_medium.iter().map(|(_, rate)| *rate)) else { continue };
 
             // The hub is wireless too if all other members are, and if a transfer between two of them is about as fast
             // as one to the hub.
-            let (partner, _) = sharing[0];
+            let (partner, _) = on_same_medium[0];
             let direct_rate = self.total_rate(&[(*sender, partner)]).await?;
             // `on_same_medium` lists neither the sender nor the hub.
-            let all_others_share = sharing.len() + 2 == members.len();
+            let all_others_share = on_same_medium.len() + 2 == members.len();
             let is_hub_wireless =
-                direct_rate > Some(WIRELESS_HUB_ABOVE * send_rate) && all_others_share;
+                direct_rate > Some(WIRELESS_HUB_FRACTION_MIN * send_rate) && all_others_share;
             for (node, member) in members {
                 member.wireless = is_hub_wireless
                     || node == sender
-                    || sharing.iter().any(|(sharer, _)| *sharer == *node);
+                    || on_same_medium.iter().any(|(sharer, _)| *sharer == *node);
             }
             // With a wireless hub, each measured packet has crossed the air twice, so the medium has twice the rate.
             return Ok(Some(if is_hub_wireless { 2.0 * rate } else { rate }));
@@ -501,7 +506,7 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         let Some((sends, receives)) = hub_rates else { return Ok(None) };
         // A medium limits both directions alike.
         let is_slow_and_symmetric =
-            sends.max(receives) < MEDIUM_MBIT_MAX.min(SYMMETRIC_BELOW * sends.min(receives));
+            sends.max(receives) < MEDIUM_MBIT_MAX.min(SYMMETRIC_RATIO_MAX * sends.min(receives));
         if !is_slow_and_symmetric {
             return Ok(None);
         }
@@ -513,7 +518,8 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         let rates = self.run_transfers(&flows, self.transfer_time()).await?;
         let all_succeeded = rates.len() == flows.len();
         let total_rate = rounded(rates.iter().sum());
-        let is_medium = all_succeeded && total_rate < SHARED_BELOW * sends.midpoint(receives);
+        let is_medium =
+            all_succeeded && total_rate < SHARED_MEDIUM_SUM_MAX * sends.midpoint(receives);
         members.iter_mut().for_each(|(node, member)| member.wireless = is_medium && *node != hub);
         Ok(is_medium.then_some(total_rate))
     }

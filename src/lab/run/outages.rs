@@ -58,9 +58,9 @@ impl Outages {
         }
         // The expected order of primaries: first the profile's node 0, and then the first shard's replicas in their
         // order.
-        let mut replicas = [&testbed_numbers[..1], &placement.shards[0].replicas].concat();
-        replicas.retain(|node| !down.contains(node));
-        Self(Mutex::new(victims(faults, &replicas)))
+        let mut primary_order = [&testbed_numbers[..1], &placement.shards[0].replicas].concat();
+        primary_order.retain(|node| !down.contains(node));
+        Self(Mutex::new(victims(faults, &primary_order)))
     }
 
     /// Whether this node is the victim of no fault, past or predicted. Despite the name, that is also true of a node

@@ -152,9 +152,9 @@ impl Baseline {
         let baseline_seed =
             |run| self.runs.iter().find(|it| it.result.run == run).map(|it| it.result.seed);
         if baseline_seed(0) == Some(config.seed)
-            && let Some(earlier) = baseline_seed(run).filter(|it| *it != config.run_seed(run))
+            && let Some(earlier_seed) = baseline_seed(run).filter(|it| *it != config.run_seed(run))
         {
-            let shift = earlier.wrapping_sub(config.run_seed(run));
+            let shift = earlier_seed.wrapping_sub(config.run_seed(run));
             config.seed = config.seed.wrapping_add(shift);
             notes.push(
                 "The runs use the baseline's seeds. Pass the same --baseline to repeat them.",

@@ -56,25 +56,29 @@ impl<'a> Panel<'a> {
         let has_reads = first_row.totals.conditions.counts_reads();
         let messages = if has_reads { MESSAGES_PER_OPERATION } else { MESSAGES_PER_WRITE };
         let mut lines = vec![
-            self.line("Shards × copies", |_, layout| {
-                format!("{} × {}", layout.shape.shards, layout.shape.replicas)
+            self.line("Shards × copies", |_, footprint| {
+                format!("{} × {}", footprint.shape.shards, footprint.shape.replicas)
             }),
-            self.line("Keys on the fullest node (%)", |_, layout| {
-                percent(layout.mean().keys_percent_max)
+            self.line("Keys on the fullest node (%)", |_, footprint| {
+                percent(footprint.mean().keys_percent_max)
             }),
-            self.line("Memory, fullest node", |_, layout| bytes(layout.mean().memory_bytes_max)),
-            self.line("Memory, mean of nodes", |_, layout| bytes(layout.mean().memory_bytes_mean)),
+            self.line("Memory, fullest node", |_, footprint| {
+                bytes(footprint.mean().memory_bytes_max)
+            }),
+            self.line("Memory, mean of nodes", |_, footprint| {
+                bytes(footprint.mean().memory_bytes_mean)
+            }),
             self.line(FAILURES_SURVIVED.title, |row, _| FAILURES_SURVIVED.formatted(row)),
             self.line(messages.title, |row, _| messages.formatted(row)),
-            sub_item(self.line("replication", |_, layout| {
-                format!("{:.2}", layout.mean().replication_per_write)
+            sub_item(self.line("replication", |_, footprint| {
+                format!("{:.2}", footprint.mean().replication_per_write)
             })),
-            sub_item(self.line("forwarding", |_, layout| {
-                format!("{:.2}", layout.mean().forwarding_per_write)
+            sub_item(self.line("forwarding", |_, footprint| {
+                format!("{:.2}", footprint.mean().forwarding_per_write)
             })),
-            sub_item(
-                self.line("rounds", |_, layout| format!("{:.2}", layout.mean().rounds_per_write)),
-            ),
+            sub_item(self.line("rounds", |_, footprint| {
+                format!("{:.2}", footprint.mean().rounds_per_write)
+            })),
             self.line("Writer waits, p50 / p99 (ms)", |row, _| times(row.summary.ack_ms)),
             self.line("On all copies, p50 / p99 (ms)", |row, _| times(row.totals.issue_to_all_ms)),
             self.line("Acknowledged within 1 s (%)", |row, _| row.served_cell()),
@@ -92,8 +96,8 @@ impl<'a> Panel<'a> {
             |it: &Availability| format!("{} / {}", percent(it.mean_percent), worst_percent(it));
         for failures in (1..first_row.summary.nodes).take(FAILURES_SHOWN_MAX) {
             let label = format!("{} down", counted(failures, "node"));
-            lines.push(sub_item(self.line(&label, |_, layout| {
-                layout.availability.get(failures - 1).map_or("-".to_owned(), cell)
+            lines.push(sub_item(self.line(&label, |_, footprint| {
+                footprint.availability.get(failures - 1).map_or("-".to_owned(), cell)
             })));
         }
         lines
@@ -120,7 +124,7 @@ impl<'a> Panel<'a> {
         label: &str,
         cell: impl Fn(&Row, &Footprint) -> String,
     ) -> Line {
-        let cells = self.columns.iter().map(|(row, layout)| cell(row, layout)).collect();
+        let cells = self.columns.iter().map(|(row, footprint)| cell(row, footprint)).collect();
         Line { label: label.to_owned(), cells, is_part: false }
     }
 }

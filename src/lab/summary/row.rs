@@ -86,20 +86,20 @@ impl Row {
     /// Groups runs, in the order in which each configuration first occurs.
     pub(crate) fn group(runs: &[Run]) -> Vec<Self> {
         let groups = groups_of(runs.iter().cloned(), Run::is_same_row);
-        let has_other_clock = runs.iter().any(|run| run.detail.clock != Clock::default());
-        let has_other_topology =
+        let labels_need_clock = runs.iter().any(|run| run.detail.clock != Clock::default());
+        let labels_need_topology =
             runs.iter().any(|run| run.detail.conditions.topology != Topology::Mesh);
         let swept = Swept::varied_in(runs);
         groups
             .into_iter()
-            .map(|runs| Self::new(runs, has_other_clock, has_other_topology, &swept))
+            .map(|runs| Self::new(runs, labels_need_clock, labels_need_topology, &swept))
             .collect()
     }
 
     fn new(
         runs: Vec<Run>,
-        has_other_clock: bool,
-        has_other_topology: bool,
+        labels_need_clock: bool,
+        labels_need_topology: bool,
         swept: &[Swept],
     ) -> Self {
         let summary = Summarised::of(&runs.iter().map(|run| &run.result).collect::<Vec<_>>());
@@ -144,8 +144,8 @@ impl Row {
         };
         // The clock and the topology affect only eventual mode, and a user's program has no such clock.
         let is_eventual = summary.consistency == Consistency::Eventual;
-        let shows_clock = has_other_clock && is_eventual && totals.conditions.program.is_none();
-        let shows_topology = has_other_topology && is_eventual;
+        let shows_clock = labels_need_clock && is_eventual && totals.conditions.program.is_none();
+        let shows_topology = labels_need_topology && is_eventual;
         Self { summary, totals, runs, shows_clock, shows_topology, swept: swept.to_vec() }
     }
 
@@ -330,9 +330,9 @@ impl Row {
         let has_faults = conditions.faults.is_some();
         // With `--voters`, the variant label already has the number of voters and of failed nodes. The suffix adds
         // something only if some of the failed nodes were not voters, or if faults were scheduled.
-        let is_in_label =
+        let is_in_variant_label =
             conditions.voters_wanted.is_some() && least == conditions.down && !has_faults;
-        if is_in_label {
+        if is_in_variant_label {
             String::new()
         } else if conditions.down == 0 && !has_faults {
             format!(": {voters}")
@@ -384,10 +384,10 @@ pub(in crate::lab) fn split_by<T>(
 /// Lists each caveat once, with the rows that it applies to. If several rows say that the measuring machine was
 /// saturated, only the caveat of the busiest row is shown, for all of them.
 pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
-    let has_several_settings =
+    let has_several_profiles_or_sizes =
         rows.iter().any(|row| row.profile_and_size() != rows[0].profile_and_size());
     let name = |row: &Row| {
-        if has_several_settings {
+        if has_several_profiles_or_sizes {
             format!("{}, {}", row.variant_label(), row.profile_and_size())
         } else {
             row.variant_label()

@@ -150,11 +150,11 @@ impl Threshold {
     }
 
     /// Checks the condition for the `current` results, given the baseline's results for the same configuration.
-    pub fn check(&self, now: &Summarised, baseline: Option<&Summarised>) -> Finding {
-        let value = self.metric.of(now);
+    pub fn check(&self, current: &Summarised, baseline: Option<&Summarised>) -> Finding {
+        let value = self.metric.of(current);
         // A missing time was not reached and counts as infinite, but any other missing value is unknown.
         let is_unmeasured = value.is_none() && !self.metric.is_time();
-        if is_unmeasured || self.metric.lacks_writes(now) {
+        if is_unmeasured || self.metric.lacks_writes(current) {
             return Finding::Unknown;
         }
         let (value, bound) = match self.bound {

@@ -91,7 +91,7 @@ pub(in crate::lab) fn saturation(
             }),
         // Late writes suggest a busy machine, unless they were late because they waited for a connection to an external
         // store.
-        issue_lag_sign(summary).filter(|_| !lacks_connections(run, summary)),
+        describe_issue_lag(summary).filter(|_| !lacks_connections(run, summary)),
     ];
     let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
     // Catch-up is measured after the load, so saturation during the load does not affect it.
@@ -119,7 +119,7 @@ pub(in crate::lab) fn of_method(
         has_few_writes.then(|| {
             format!("with fewer than {SAMPLES_MIN} writes in a run, {FEW_WRITES}")
         }),
-        issue_lag_sign(summary)
+        describe_issue_lag(summary)
             .filter(|_| lacks_connections(run, summary))
             .map(|lag| format!("{lag}, because all connections waited for replies; lower --rate")),
         capped_fanout(run, swept),
@@ -130,7 +130,7 @@ pub(in crate::lab) fn of_method(
 }
 
 /// Says how much later than planned the writes were issued, if that is too late.
-fn issue_lag_sign(summary: &Summarised) -> Option<String> {
+fn describe_issue_lag(summary: &Summarised) -> Option<String> {
     let lag = summary.issue_lag_p99_ms.filter(|it| *it > ISSUE_LAG_MS_MAX)?;
     Some(format!("writes were issued {} ms late (p99)", short(lag)))
 }

@@ -141,10 +141,10 @@ impl Column {
     fn bar(&self, row: &Row) -> Bar {
         let length = |value: Option<f64>| {
             let value = value.unwrap_or(0.0);
-            let share =
+            let fraction =
                 self.start.map_or(value / self.end, |start| (value / start).log(self.end / start));
             // A percentage with one decimal place.
-            (1e3 * share).clamp(0.0, 1e3).round() / 10.0
+            (1e3 * fraction).clamp(0.0, 1e3).round() / 10.0
         };
         let spread = (self.metric.spread_of)(row);
         Bar {
@@ -255,10 +255,10 @@ fn measured_and_calculated_figure(
 fn latency_timeline(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
     // A run is divided into time slots. Returns each slot's time and its longest write latency, or `None` if a write
     // got no acknowledgement.
-    let slots = |row: &&Row| {
+    let longest_waits = |row: &&Row| {
         row.runs[0].detail.plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default()
     };
-    let (times, waits): (Vec<_>, Vec<_>) = rows.iter().flat_map(slots).unzip();
+    let (times, waits): (Vec<_>, Vec<_>) = rows.iter().flat_map(longest_waits).unzip();
     let x = Axis::linear("Time of issue (s)", times.into_iter().fold(0.0, f64::max));
     let y = Axis::log("ms (log scale)", &waits.into_iter().flatten().collect::<Vec<_>>());
     let (mut chart, mut shaded) = (Chart::default(), Vec::new());
@@ -269,10 +269,10 @@ fn latency_timeline(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
         }
     }
     for row in rows {
-        let slots = slots(row);
-        let acknowledged = slots.iter().filter_map(|(time, wait)| Some((*time, (*wait)?)));
+        let longest_waits = longest_waits(row);
+        let acknowledged = longest_waits.iter().filter_map(|(time, wait)| Some((*time, (*wait)?)));
         chart.add(Mark::Markers(pen(row)), acknowledged.collect());
-        let unacknowledged = slots.iter().filter(|(_, wait)| wait.is_none());
+        let unacknowledged = longest_waits.iter().filter(|(_, wait)| wait.is_none());
         chart.add(Mark::Crosses, unacknowledged.map(|(time, _)| (*time, y.span.end)).collect());
     }
     let grey = if shaded.is_empty() { "" } else { " Grey: a node is down." };

@@ -50,13 +50,14 @@ impl Axis {
         let low = positive().reduce(f64::min).unwrap_or(1.0) / LOG_MARGIN;
         let high = positive().reduce(f64::max).unwrap_or(1.0) * LOG_MARGIN;
         // The wider the range, the fewer ticks each decade gets.
-        let steps: &[f64] = match high / low {
+        let multipliers: &[f64] = match high / low {
             ..200.0 => &[1.0, 2.0, 5.0],
             200.0..5_000.0 => &[1.0, 3.0],
             _ => &[1.0],
         };
         // These powers span `SMALLEST` to `LARGEST`.
-        let ticks = (-4..=12).flat_map(|power| steps.iter().map(move |it| it * 10f64.powi(power)));
+        let ticks =
+            (-4..=12).flat_map(|power| multipliers.iter().map(move |it| it * 10f64.powi(power)));
         let mut ticks: Vec<_> =
             ticks.filter(|value| (low..high).contains(value)).map(tick).collect();
         let mut span = low..high;
@@ -109,9 +110,9 @@ impl Ranged for Axis {
     fn map(&self, value: &f64, (from, to): (i32, i32)) -> i32 {
         let Range { start, end } = self.span;
         let scaled = |value: f64| if self.is_log { value.ln() } else { value };
-        let share =
+        let fraction =
             (scaled(value.clamp(start, end)) - scaled(start)) / (scaled(end) - scaled(start));
-        from + (share * f64::from(to - from)).round() as i32
+        from + (fraction * f64::from(to - from)).round() as i32
     }
 
     fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {

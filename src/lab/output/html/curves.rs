@@ -152,10 +152,10 @@ fn share_over_time(chart: &Chart, x: &'static str, y: &'static str) -> Option<St
 
 /// Adds a line with a few markers, staggered so that equal curves both stay visible.
 fn add_curve(chart: &mut Chart, pen: Pen, points: Vec<(f64, f64)>) {
-    let step = (points.len() / 4).max(1);
+    let marker_spacing = (points.len() / 4).max(1);
     // There are 7 colours. Each shifts its markers by a different number of eighths of the spacing.
-    let offset = step * (1 + pen.0 * 2 % 7) / 8;
-    let markers = points.iter().copied().skip(offset).step_by(step).collect();
+    let offset = marker_spacing * (1 + pen.0 * 2 % 7) / 8;
+    let markers = points.iter().copied().skip(offset).step_by(marker_spacing).collect();
     chart.add(Mark::Line(pen), points);
     chart.add(Mark::Markers(pen), markers);
 }

@@ -64,12 +64,20 @@ impl Answer {
                 svg: chart.svg(size, x, Axis::linear("Thousand ops/s", max_of(&rates))),
             }
         });
-        let keys = series.iter().map(|(label, _)| label.clone()).zip((0..).map(Pen)).collect();
+        let legend = series.iter().map(|(label, _)| label.clone()).zip((0..).map(Pen)).collect();
         let (title, note) = (question.title.to_owned(), NOTE.to_owned());
         let set_up = format!(
             "Set-up: in-memory nodes on one machine with {}, whose clients send as fast as they get replies.",
             counted(report.cores, "core")
         );
-        Self { title, text, set_up, note, keys, figures: figures.collect(), ..Self::default() }
+        Self {
+            title,
+            text,
+            set_up,
+            note,
+            keys: legend,
+            figures: figures.collect(),
+            ..Self::default()
+        }
     }
 }

@@ -50,8 +50,9 @@ impl Offset {
     /// and a `later` one, which cancels constant drift.
     pub(super) fn to_coordinator(self, later: Self, time: Duration) -> Duration {
         let time = time.as_secs_f64();
-        let share = ((time - self.at) / (later.at - self.at).max(f64::EPSILON)).clamp(0.0, 1.0);
-        duration(time - self.estimate() - share * (later.estimate() - self.estimate()))
+        let elapsed_fraction =
+            ((time - self.at) / (later.at - self.at).max(f64::EPSILON)).clamp(0.0, 1.0);
+        duration(time - self.estimate() - elapsed_fraction * (later.estimate() - self.estimate()))
     }
 
     fn estimate(self) -> f64 {

@@ -129,7 +129,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         let clock_error = load.clock_error.max(read_phase.clock_error);
         let shards = self.layout.map_or(1, Layout::shards);
         let replicas: usize = load.records.values().map(|records| records.shards.len()).sum();
-        let copies = replicas as f64 / shards as f64;
+        let replicas_per_shard = replicas as f64 / shards as f64;
         let (costs, mut reads) = (load.costs, read_phase.reads_after_ack());
         if point.is_strong() && read_at != Some(ReadAt::Local) {
             // A read that began within the clock error of the acknowledgement may really have overlapped the write. If
@@ -144,8 +144,16 @@ impl<R: MemberRpc> Runner<'_, R> {
             self.session.live_peers().len()
         };
         let clock_error = Some(clock_error);
-        let observed =
-            Observed { final_states, costs, peers, clock_error, reads, routes, copies, by_shard };
+        let observed = Observed {
+            final_states,
+            costs,
+            peers,
+            clock_error,
+            reads,
+            routes,
+            copies: replicas_per_shard,
+            by_shard,
+        };
         let mut run = Run::new(&point, run, &recorder, observed);
         // Before wire level 28, a node writes the same value again and again. `equal_values` makes the report warn of
         // that.
@@ -233,12 +241,14 @@ impl<R: MemberRpc> Runner<'_, R> {
         run: &mut Run,
     ) -> Result<(), AttachError> {
         // `Waits` asks a peer for the latencies of its reads.
-        let answers = self.session.request_all(|_| Command::Waits).await?;
+        let latency_reports = self.session.request_all(|_| Command::Waits).await?;
         // The reads of a peer that has dropped out do not count.
-        let issued =
-            steps.iter().filter(|(peer, step)| step.is_read && answers.contains_key(peer)).count();
+        let issued = steps
+            .iter()
+            .filter(|(peer, step)| step.is_read && latency_reports.contains_key(peer))
+            .count();
         let mut latencies = Vec::new();
-        for (outcome, _) in answers.into_values() {
+        for (outcome, _) in latency_reports.into_values() {
             if let Outcome::Waits(peer_latencies) = outcome {
                 latencies.extend(peer_latencies);
             }

@@ -26,7 +26,7 @@ const POLL_PAUSE_PER_VALUE: Duration = Duration::from_nanos(600);
 
 /// About how many writes of a run are followed by a read at another node, as soon as they are acknowledged. Those reads
 /// measure staleness.
-const PROBES: usize = 200;
+const READS_AFTER_ACK: usize = 200;
 
 /// The shortest reply timeout. It applies if `--deadline` is shorter.
 const TIMEOUT_MIN: Duration = Duration::from_secs(5);
@@ -56,7 +56,7 @@ enum Purpose {
     /// A read that finds out which writes the node has.
     Poll,
     /// A read that was sent when this write was acknowledged. It is stale if it lacks the write.
-    Probe(usize),
+    ReadAfterAck(usize),
 }
 
 /// The state of polling one node.
@@ -226,16 +226,16 @@ impl<'a> Clients<'a> {
             Purpose::Broadcast(write) => {
                 request.check(reply)?;
                 self.readings.record_ack(write, now);
-                let is_probed =
-                    nodes > 1 && write.is_multiple_of(self.point.config.writes.div_ceil(PROBES));
-                if is_probed {
+                let is_followed_by_read = nodes > 1
+                    && write.is_multiple_of(self.point.config.writes.div_ceil(READS_AFTER_ACK));
+                if is_followed_by_read {
                     let other =
                         (node + fastrand::Rng::with_seed(write as u64).usize(1..nodes)) % nodes;
-                    self.requests.send(Purpose::Probe(write), "read", other, json!({}));
+                    self.requests.send(Purpose::ReadAfterAck(write), "read", other, json!({}));
                 }
             }
-            Purpose::Probe(_) if is_error => {}
-            Purpose::Probe(write) => {
+            Purpose::ReadAfterAck(_) if is_error => {}
+            Purpose::ReadAfterAck(write) => {
                 self.readings.record_read_after_ack(write, request.values(reply)?)
             }
             // Retry a poll that gets an error, until the errors have lasted for the timeout. After that, `values` in
