@@ -232,18 +232,18 @@ impl<'a> DialTask<'a> {
                         is_other_path && link.path_cost().can_be_beaten()
                     })
                     .await;
-                    let next_series = tick(PROBE_INTERVAL);
+                    let next_probe_series = tick(PROBE_INTERVAL);
                     if net.is_better_direct_path(address, &link).await {
                         return;
                     }
-                    next_series.await;
+                    next_probe_series.await;
                 }
             };
             let link_failed = until(&net.inner.links_changed, || is_gone() || other_path_stalled());
             // Lifting an injected fault interrupts the probes too, so that they start again at once.
             let interruption = future::or(link_failed, net.wait_for_heal(address));
-            let is_beaten = cancel_on(interruption, probe_until_better).await.is_some();
-            if is_beaten || (!is_gone() && other_path_stalled()) {
+            let has_better_path = cancel_on(interruption, probe_until_better).await.is_some();
+            if has_better_path || (!is_gone() && other_path_stalled()) {
                 return true;
             }
         }

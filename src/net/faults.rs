@@ -129,8 +129,8 @@ impl Faults {
         let State { table, incoming, .. } = &mut *self.state.lock();
         for (buffer, meta) in buffers.iter().zip(metas) {
             let Some(fault) = table.fault_at(meta.addr) else { continue };
-            let batch = buffer.get(..std::mem::take(&mut meta.len)).unwrap_or_default();
-            for bytes in surviving_packets(fault, batch, meta.stride) {
+            let packets = buffer.get(..std::mem::take(&mut meta.len)).unwrap_or_default();
+            for bytes in surviving_packets(fault, packets, meta.stride) {
                 incoming.push(Instant::now() + fault.latency, Packet::incoming(meta, bytes));
             }
         }
@@ -213,10 +213,10 @@ impl Faults {
 /// Splits a buffer of coalesced packets (GSO or GRO) into single ones, and leaves out those that `fault` drops.
 fn surviving_packets(
     fault: LinkFault,
-    batch: &[u8],
+    packets: &[u8],
     packet_size: usize,
 ) -> impl Iterator<Item = &[u8]> {
-    batch.chunks(packet_size.max(1)).filter(move |_| !fault.cut && fastrand::f64() >= fault.loss)
+    packets.chunks(packet_size.max(1)).filter(move |_| !fault.cut && fastrand::f64() >= fault.loss)
 }
 
 /// On a node that does not allow faults, the setters do nothing.

@@ -499,13 +499,13 @@ impl Link {
                     && self.push.put(Frame { bytes, last: false }, limits.push_queue_bytes_max)
             }
             Lane::Exchange { id, last } => {
-                let own_bytes_max = usize::MAX;
+                let this_exchange_bytes_max = usize::MAX;
                 bytes.len() <= limits.exchange_frame_bytes_max
                     && self.enqueue_within_limits(
                         limits.exchange_queue_bytes_max,
                         id,
                         Frame { bytes, last },
-                        own_bytes_max,
+                        this_exchange_bytes_max,
                     )
             }
             Lane::Talk => {
@@ -551,16 +551,16 @@ impl Link {
     /// frame was queued.
     fn enqueue_within_limits(
         self: &Arc<Self>,
-        all_bytes_max: usize,
+        all_exchanges_bytes_max: usize,
         id: u64,
         frame: Frame,
-        bytes_max: usize,
+        this_exchange_bytes_max: usize,
     ) -> bool {
         let length = frame.bytes.len();
         // Count the bytes before queueing, because the writer may subtract them immediately afterwards.
         let queued_bytes = self.exchange_bytes.fetch_add(length, Ordering::Relaxed);
-        let fits = queued_bytes == 0 || queued_bytes + length <= all_bytes_max;
-        let queued = fits && self.enqueue_in_exchange(id, frame, bytes_max);
+        let fits = queued_bytes == 0 || queued_bytes + length <= all_exchanges_bytes_max;
+        let queued = fits && self.enqueue_in_exchange(id, frame, this_exchange_bytes_max);
         if !queued {
             self.exchange_bytes.fetch_sub(length, Ordering::Relaxed);
         }

@@ -226,14 +226,14 @@ impl Net {
     /// set of links has changed. A peer goes to the front of the queue when it becomes one of the `promising_relays`.
     async fn run_peer_queries(self) {
         let mut promising = BTreeSet::new();
-        let (relays, mut previous_state) = (&self.inner.relays, (0, 0));
+        let (relays, mut previous_links) = (&self.inner.relays, (0, 0));
         while !self.is_closing() {
             let id_sum = self.sum_of_ids();
             let links_up_count = self.inner.links_up_count.load(Ordering::Relaxed);
             relays.recently_cut_off.lock().retain(|_, since| since.elapsed() < IDLE_TIMEOUT);
             // The sum shows a change in the set of peers. The count also shows a new link to the same peer.
-            let has_changed = previous_state != (id_sum, links_up_count);
-            previous_state = (id_sum, links_up_count);
+            let has_changed = previous_links != (id_sum, links_up_count);
+            previous_links = (id_sum, links_up_count);
             for link in self.usable_relay_links() {
                 if has_changed {
                     relays.query_later(link.peer);
@@ -299,9 +299,9 @@ impl Net {
             let ended = future::or(link.connection.closed(), relay.connection.closed());
             let ended = async { drop(ended.await) };
             if cancel_on(ended, net.route_wins(&route, &link)).await == Some(true)
-                && let Some(alias) = net.open_tunnel(&route)
+                && let Some(tunnel_address) = net.open_tunnel(&route)
             {
-                net.dial_once_for_relay(alias).await;
+                net.dial_once_for_relay(tunnel_address).await;
             }
             net.inner.relays.comparisons.lock().remove(&key);
             net.inner.relays.query_later(route.relay);
@@ -346,31 +346,33 @@ impl Net {
         driver::spawn(async move {
             // Wait one `HOP_PAUSE` per relay on the route. For a new member, that leaves time for a direct link to come
             // up. A peer whose link has stalled or has just lost its relay is dialled one pause sooner.
-            let is_new = !net.is_linked(node)
+            let is_new_member = !net.is_linked(node)
                 && !net.inner.relays.recently_cut_off.lock().contains_key(&node);
             let relay_count = u32::from(hops - 1);
-            let pauses = if is_new { relay_count } else { relay_count.saturating_sub(1) };
+            let pauses = if is_new_member { relay_count } else { relay_count.saturating_sub(1) };
             net.pause(HOP_PAUSE * pauses).await;
-            let retry_pause = net.dial_via_relay(&route, is_new).await;
+            let retry_pause = net.dial_via_relay(&route, is_new_member).await;
             net.pause(retry_pause).await;
             net.inner.relays.attempts.lock().remove(&(node, hops));
             net.inner.relays.query_later(route.relay);
         });
     }
 
-    /// Dials a node through its relay, after trying its direct address if it `is_new`. Returns the pause before the
+    /// Dials a node through its relay, after trying its direct address if it `is_new_member`. Returns the pause before the
     /// next attempt.
-    async fn dial_via_relay(&self, route: &RelayRoute, is_new: bool) -> Duration {
-        let alias = self.open_tunnel(route);
-        let direct = is_new.then_some(route.to.address);
-        for address in direct.into_iter().chain(alias) {
+    async fn dial_via_relay(&self, route: &RelayRoute, is_new_member: bool) -> Duration {
+        let tunnel_address = self.open_tunnel(route);
+        let direct = is_new_member.then_some(route.to.address);
+        for address in direct.into_iter().chain(tunnel_address) {
             if self.has_working_link(route.to.node) {
                 break;
             }
             match self.dial_once_for_relay(address).await {
                 // Only a refusal through the relay counts. The direct address is the one that the relay sees, and in
                 // this node's network it may belong to another node.
-                Some(ConnectOutcome::Refused) if Some(address) == alias => return REFUSED_PAUSE,
+                Some(ConnectOutcome::Refused) if Some(address) == tunnel_address => {
+                    return REFUSED_PAUSE;
+                }
                 Some(ConnectOutcome::AlreadyLinked(node)) if node == route.to.node => break,
                 _ => {}
             }

@@ -20,7 +20,7 @@ pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Watchdog {
     /// Incremented when work starts and when it ends, so it is odd while work is running. Each odd value identifies one
     /// call of `run`.
-    step_counter: AtomicU64,
+    transition_count: AtomicU64,
     /// Whether the watchdog's thread is parked because there is no work to time.
     is_parked: AtomicBool,
     /// The watchdog's thread.
@@ -31,12 +31,12 @@ impl Watchdog {
     /// Runs `work`, and passes it a function that says whether this thread has been replaced. Returns whether this
     /// thread still owns the event loop.
     pub(super) fn run(&self, work: impl FnOnce(&dyn Fn() -> bool)) -> bool {
-        let work_step = self.step_counter.fetch_add(1, Ordering::SeqCst) + 1;
+        let count_at_start = self.transition_count.fetch_add(1, Ordering::SeqCst) + 1;
         if self.is_parked.swap(false, Ordering::SeqCst) {
             self.thread.wait().unpark();
         }
-        work(&|| self.step_counter.load(Ordering::SeqCst) != work_step);
-        self.try_end_work(work_step)
+        work(&|| self.transition_count.load(Ordering::SeqCst) != count_at_start);
+        self.try_end_work(count_at_start)
     }
 
     /// Runs the watchdog on this thread, and never returns. `replace_thread` starts a new event loop thread, and
@@ -44,12 +44,12 @@ impl Watchdog {
     pub(super) fn watch(&self, replace_thread: impl Fn() -> bool) {
         self.thread.get_or_init(thread::current);
         loop {
-            let step = self.step_counter.load(Ordering::SeqCst);
+            let count = self.transition_count.load(Ordering::SeqCst);
             thread::sleep(WATCH_INTERVAL);
-            let was_idle = step.is_multiple_of(2);
+            let was_idle = count.is_multiple_of(2);
             if was_idle {
-                self.park_until_work(step);
-            } else if self.try_end_work(step) {
+                self.park_until_work(count);
+            } else if self.try_end_work(count) {
                 // The same work has run for a whole interval, and its thread has now lost the event loop.
                 while !replace_thread() {
                     thread::sleep(WATCH_INTERVAL);
@@ -61,16 +61,21 @@ impl Watchdog {
     /// Marks as ended the work that set the counter to `count_at_start`, and returns whether this call did so first.
     /// The working thread and the watchdog race here: the working thread keeps the event loop if it wins, and is
     /// replaced otherwise.
-    fn try_end_work(&self, work_step: u64) -> bool {
-        self.step_counter
-            .compare_exchange(work_step, work_step + 1, Ordering::SeqCst, Ordering::SeqCst)
+    fn try_end_work(&self, count_at_start: u64) -> bool {
+        self.transition_count
+            .compare_exchange(
+                count_at_start,
+                count_at_start + 1,
+                Ordering::SeqCst,
+                Ordering::SeqCst,
+            )
             .is_ok()
     }
 
     /// Parks the watchdog until work begins, unless some has begun since the counter was `count`.
-    fn park_until_work(&self, step: u64) {
+    fn park_until_work(&self, count: u64) {
         self.is_parked.store(true, Ordering::SeqCst);
-        if self.step_counter.load(Ordering::SeqCst) == step {
+        if self.transition_count.load(Ordering::SeqCst) == count {
             thread::park();
         }
         self.is_parked.store(false, Ordering::SeqCst);
