@@ -105,9 +105,9 @@ pub(crate) struct NodeAgent {
     /// This node and its linked peers.
     up: BTreeSet<NodeId>,
     /// The members that have left or were retired.
-    gone: BTreeSet<NodeId>,
+    departed: BTreeSet<NodeId>,
     /// The table's unreachable nodes, each with the time since which it has been unreachable.
-    away: BTreeMap<NodeId, Time>,
+    unreachable_since: BTreeMap<NodeId, Time>,
     /// The unreachable members that shut down cleanly.
     resting: BTreeSet<NodeId>,
     /// When the set of nodes in the table last changed.
@@ -161,8 +161,8 @@ impl NodeAgent {
             redis: None,
             stored: Arc::default(),
             up: BTreeSet::new(),
-            gone: BTreeSet::new(),
-            away: BTreeMap::new(),
+            departed: BTreeSet::new(),
+            unreachable_since: BTreeMap::new(),
             resting: BTreeSet::new(),
             nodes_changed_at: Time::START,
             is_proposing: false,
@@ -199,11 +199,13 @@ impl NodeAgent {
         (self.level, self.wall) = (control.wire_level(), control.state().wall());
         self.incarnation = control.config().incarnation;
         self.up = control.peers().chain([self.me]).collect();
-        let gone = control.members().filter(|(_, member)| member.state != State::Active);
-        self.gone = gone.map(|(node, _)| node).collect();
+        let departed = control.members().filter(|(_, member)| member.state != State::Active);
+        self.departed = departed.map(|(node, _)| node).collect();
         self.resting = control.stopped_members().collect();
-        let away = self.stored.table.nodes.keys().filter(|node| !self.up.contains(node));
-        self.away = away.map(|node| (*node, self.away.get(node).copied().unwrap_or(now))).collect();
+        let unreachable = self.stored.table.nodes.keys().filter(|node| !self.up.contains(node));
+        self.unreachable_since = unreachable
+            .map(|node| (*node, self.unreachable_since.get(node).copied().unwrap_or(now)))
+            .collect();
         if control.is_superseded() {
             // The cluster was recovered without this node. Use a table in which every shard is marked as not yet in
             // service (`is_open` is false), so that the node's replicas keep their data but serve no requests.
@@ -270,7 +272,7 @@ impl NodeAgent {
         &mut self,
         now: Time,
         draft: Draft,
-        held: &BTreeSet<ShardId>,
+        own_shards: &BTreeSet<ShardId>,
     ) -> Option<Proposal> {
         let Draft { mut table, wants_proof, .. } = draft;
         // The local copy does not show this node's last commit yet, so a proposal based on it would lose.
@@ -280,13 +282,13 @@ impl NodeAgent {
         if self.is_proposing
             || awaits_own_commit
             || now < self.propose_at
-            || self.gone.contains(&self.me)
+            || self.departed.contains(&self.me)
         {
             return None;
         }
-        self.register(&mut table, held);
+        self.register(&mut table, own_shards);
         if self.is_planner(&table) {
-            planner::remove_departed(&mut table, &self.gone, self.level);
+            planner::remove_departed(&mut table, &self.departed, self.level);
             planner::leave_out(&mut table, &self.nodes_away_for(now, LEAVE_OUT_AFTER), &self.up);
             let resting = &self.nodes_away_for(now, REPLACE_RESTING_AFTER) & &self.resting;
             planner::remove_resting(&mut table, self.layout, &resting, &self.up, None);
@@ -331,13 +333,14 @@ impl NodeAgent {
 
     /// Returns the table's nodes that have been unreachable for at least `duration`.
     fn nodes_away_for(&self, now: Time, duration: Duration) -> BTreeSet<NodeId> {
-        let away = self.away.iter().filter(|(_, since)| now.since(**since) >= duration);
+        let away =
+            self.unreachable_since.iter().filter(|(_, since)| now.since(**since) >= duration);
         away.map(|(node, _)| *node).collect()
     }
 
     /// Adds or updates this node's entry in the table. Also corrects its role in each shard for which the table lists a
     /// replica here that does not exist.
-    fn register(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
+    fn register(&self, table: &mut Table, own_shards: &BTreeSet<ShardId>) {
         planner::record_flag(table, self.me, self.consistency_flag, &self.resting);
         // Below wire level 23 the table cannot record that a node is new.
         let joins_formed_cluster = !table.shards.is_empty() && self.level >= LEVEL_23;
@@ -349,7 +352,7 @@ impl NodeAgent {
         (entry.redis, entry.flag, entry.is_volatile) =
             (self.redis, self.consistency_flag, self.is_volatile);
         for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
-            match placement.role(self.me).filter(|_| !held.contains(&shard)) {
+            match placement.role(self.me).filter(|_| !own_shards.contains(&shard)) {
                 // The replica is deleted already, so the move is complete.
                 Some(Role::Leaving) => placement.remove(self.me),
                 // The replica's data is lost. An empty replica must catch up before it serves.
@@ -364,7 +367,7 @@ impl NodeAgent {
     /// Whether this node runs the planner, as the reachable node with the lowest id. Two planners at once are safe,
     /// because the log accepts one proposal at a time.
     fn is_planner(&self, table: &Table) -> bool {
-        let is_eligible = |node: &&NodeId| self.up.contains(node) && !self.gone.contains(node);
+        let is_eligible = |node: &&NodeId| self.up.contains(node) && !self.departed.contains(node);
         table.nodes.keys().find(is_eligible) == Some(&self.me)
     }
 }

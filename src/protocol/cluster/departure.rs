@@ -101,9 +101,9 @@ pub(crate) fn is_temporarily_needed(
     is_vote_needed: impl FnOnce() -> bool,
 ) -> bool {
     let (table, layout) = (overview.table(), overview.layout);
-    let mut others = overview.up.clone();
-    others.remove(&overview.me);
-    if placement.is_served_by(&others, table.mode, layout) {
+    let mut other_live_nodes = overview.up.clone();
+    other_live_nodes.remove(&overview.me);
+    if placement.is_served_by(&other_live_nodes, table.mode, layout) {
         // The other nodes have enough replicas, so only this node's vote may be needed.
         return is_vote_needed();
     }
@@ -111,10 +111,11 @@ pub(crate) fn is_temporarily_needed(
     // shard has too few, or to replace that of a resting (cleanly stopped) node.
     let can_add_replica = placement.lacks_copies(layout)
         || placement.nodes().any(|node| overview.resting.contains(&node));
-    let gets_copy = placement.joining().any(|(node, _)| others.contains(&node))
-        || can_add_replica && table.spare_nodes(placement).any(|node| others.contains(&node));
+    let will_get_replica = placement.joining().any(|(node, _)| other_live_nodes.contains(&node))
+        || can_add_replica
+            && table.spare_nodes(placement).any(|node| other_live_nodes.contains(&node));
     // Nor does it help if the shard cannot serve even with this node.
-    gets_copy && placement.is_served_by(&overview.up, table.mode, layout)
+    will_get_replica && placement.is_served_by(&overview.up, table.mode, layout)
 }
 
 /// Whether a shard's log needs this replica until a change of its voters is complete. That is so if the replica votes

@@ -131,14 +131,14 @@ impl Mover {
         self.follow_mode(step, draft);
         let placement = draft.placement(step.shard);
         let version = placement.changed_in;
-        let has_handshake = |node| step.shard.is_open_to(node);
-        let joining = placement.joining().find(|(node, _)| has_handshake(*node));
+        let exchanges_writes_with = |node| step.shard.is_open_to(node);
+        let joining = placement.joining().find(|(node, _)| exchanges_writes_with(*node));
         // A new shard opens once it is in the table's mode (`is_settled`) and all its replicas have confirmed the
         // driver's writes. In an open shard, a joining replica begins to serve once it has confirmed them, and the
         // replica that it replaces begins to leave.
         if !placement.is_open {
             placement.is_open = placement.is_settled
-                && placement.nodes().all(has_handshake)
+                && placement.nodes().all(exchanges_writes_with)
                 && self.confirmation.poll(step, version, placement.nodes(), outbox);
         } else if let Some((node, replaces)) = joining
             && self.confirmation.poll(step, version, [node], outbox)

@@ -21,7 +21,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 
 /// The fewest voters whose majority survives a failure.
-const VOTERS_TOLERANT_MIN: usize = 3;
+const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 
 /// The result of one step.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -76,10 +76,10 @@ pub(crate) fn replica_starting(overview: &Overview, replica: &Shard, now: Time) 
 pub(crate) fn cluster_starting(overview: &Overview, control: &Shard) -> Option<String> {
     // `node` has checked the start-up of the control replica, which includes its vote. But that start-up may have ended
     // before the control shard had a log, so check the vote again.
-    if owes_control_vote(control, overview) {
+    if must_wait_for_control_vote(control, overview) {
         return Some("not yet an up-to-date voter of the control shard".to_owned());
     }
-    awaited_change(overview)
+    awaited_table_change(overview)
 }
 
 /// Names a shard with a replica that does not vote yet, if any. Replicas on other nodes count too: when this node
@@ -110,24 +110,25 @@ pub(crate) fn replica(replica: &Shard) -> Readiness {
 /// node that the log counts on (`Shard::has_vote`), that is the answer. A non-voter could wait for ever, because after
 /// its replica's start-up it is not told when a change of the voters is complete. So it waits only while the shard has
 /// too few voters to survive a failure, although it could have enough.
-fn owes_control_vote(control: &Shard, overview: &Overview) -> bool {
-    let lacks_voters = overview.up.len().min(control.config().voters) >= VOTERS_TOLERANT_MIN
-        && control.strong_status().voters.len() < VOTERS_TOLERANT_MIN;
-    control.owes_vote() && (control.has_vote() || lacks_voters)
+fn must_wait_for_control_vote(control: &Shard, overview: &Overview) -> bool {
+    let has_too_few_voters = overview.up.len().min(control.config().voters)
+        >= FAULT_TOLERANT_VOTERS_MIN
+        && control.strong_status().voters.len() < FAULT_TOLERANT_VOTERS_MIN;
+    control.owes_vote() && (control.has_vote() || has_too_few_voters)
 }
 
 /// Describes the first change of the placement table that a starting node waits for. That includes the changes that the
 /// planner is about to make. Shards with a replica on a node that is down are skipped, and so are those without a
 /// serving replica.
-fn awaited_change(overview: &Overview) -> Option<String> {
+fn awaited_table_change(overview: &Overview) -> Option<String> {
     if !overview.table().nodes.contains_key(&overview.me) {
         return Some("registering with the cluster".to_owned());
     }
     let planned_table = overview.planned_table(&overview.up);
-    let mut reachable = planned_table.placements().filter(|(_, placement)| {
+    let mut placements_with_nodes_up = planned_table.placements().filter(|(_, placement)| {
         overview.are_up(placement) && placement.serving().next().is_some()
     });
-    reachable.find_map(|(shard, placement)| {
+    placements_with_nodes_up.find_map(|(shard, placement)| {
         let lacks_copies = placement.serving().count() < overview.layout.replicas();
         if matches!(placement.role(overview.me), Some(Role::Joining { .. })) {
             Some(format!("copying shard {} to this node", shard.0))

@@ -138,29 +138,29 @@ impl ReplicaAgent {
 
     /// Handles a link change or a routed message. A linked node that is not a peer of this replica can still route
     /// requests to it, so the shard learns of that link through `on_router_link`.
-    pub(crate) fn handle(&mut self, step: &mut Step<'_>, event: Event) {
+    pub(crate) fn handle(&mut self, cx: &mut Step<'_>, event: Event) {
         match event {
             Event::LinkUp(peer, round_trip) => {
                 self.links.insert(peer, round_trip);
                 if self.members.contains(&peer) {
-                    step.handle_input(Input::PeerUp(peer, round_trip));
+                    cx.handle_input(Input::PeerUp(peer, round_trip));
                 } else {
-                    step.shard.on_router_link(step.now, peer, true, step.output);
+                    cx.shard.on_router_link(cx.now, peer, true, cx.output);
                 }
             }
             Event::LinkDown(peer) => {
                 if self.links.remove(&peer).is_some() && self.members.contains(&peer) {
-                    step.handle_input(Input::PeerDown(peer));
+                    cx.handle_input(Input::PeerDown(peer));
                 } else {
-                    step.shard.on_router_link(step.now, peer, false, step.output);
+                    cx.shard.on_router_link(cx.now, peer, false, cx.output);
                 }
             }
             Event::Message(from, Message::Batch(batch)) => {
-                self.service.receive(step, from, batch, &mut self.outbox)
+                self.service.receive(cx, from, batch, &mut self.outbox)
             }
-            Event::Message(to, Message::Check { id, epoch, vector }) => {
-                if confirm::can_confirm(step.shard, epoch, &vector) {
-                    self.outbox.push(Outgoing { to, message: Message::Confirmed { id } });
+            Event::Message(from, Message::Check { id, epoch, vector }) => {
+                if confirm::can_confirm(cx.shard, epoch, &vector) {
+                    self.outbox.push(Outgoing { to: from, message: Message::Confirmed { id } });
                 }
             }
             Event::Message(from, Message::Confirmed { id }) => {
@@ -174,71 +174,67 @@ impl ReplicaAgent {
     ///
     /// `draft` is the node's working copy of the table, which all its replicas edit in one pass. This replica records
     /// its progress there, such as a change of its role.
-    pub(crate) fn reconcile(
-        &mut self,
-        step: &mut Step<'_>,
-        draft: &mut Draft,
-    ) -> ReplicaDisposition {
-        let me = step.shard.config().node;
-        step.shard.raise_level(draft.level);
+    pub(crate) fn reconcile(&mut self, cx: &mut Step<'_>, draft: &mut Draft) -> ReplicaDisposition {
+        let me = cx.shard.config().node;
+        cx.shard.raise_level(draft.level);
         // Tell the shard how many voters it needs before it serves clients. One voter may be missing: with 2 of 3
         // voters, a majority is still 2, so each write gets as many copies as before. `voter_candidates` lowers the
         // number further if too few nodes are up.
-        let voters = step.shard.config().voters.saturating_sub(1).min(draft.voter_candidates);
-        step.shard.run_strong(step.now, StrongInput::RequireVoters(voters), step.output);
-        let placement = draft.table.placement(step.shard.config().shard);
+        let voters_needed = cx.shard.config().voters.saturating_sub(1).min(draft.voter_candidates);
+        cx.shard.run_strong(cx.now, StrongInput::RequireVoters(voters_needed), cx.output);
+        let placement = draft.table.placement(cx.shard.config().shard);
         draft.own_replica = placement
-            .and_then(|it| own_replica_state(step.shard, it))
+            .and_then(|it| take_own_replica_state(cx.shard, it))
             .filter(|_| !self.mover.is_done());
         let Some(placement) = placement else { return ReplicaDisposition::Keep };
-        let (role, is_volatile) = (placement.role(me), !step.shard.state().has_journal());
+        let (role, is_in_memory) = (placement.role(me), !cx.shard.state().has_journal());
         let created_in = *self.created_in.get_or_insert(draft.table.version);
         let was_emptied_since_creation = placement.emptied_in > Some(created_in);
-        let has_had_log = step.shard.state().epoch() > Epoch(0);
+        let has_had_log = cx.shard.state().epoch() > Epoch(0);
         // The table has restarted the shard without data since this replica was created. That happens when the nodes of
         // all serving replicas ran in memory and were retired, so that their data counted as lost. This node was
         // retired too, but is in fact still running. Its old log cannot be merged with the shard's new one, so delete
         // this replica.
-        if was_emptied_since_creation && is_volatile && has_had_log {
+        if was_emptied_since_creation && is_in_memory && has_had_log {
             let text = "started empty while this node was retired: its old keys are discarded";
-            step.shard.notify(Notice::Warning(text.to_owned()));
+            cx.shard.notify(Notice::Warning(text.to_owned()));
             return ReplicaDisposition::Delete;
         }
         let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
-        self.follow_placement(step, placement, role, driver);
+        self.follow_placement(cx, placement, role, driver);
         match role {
             None | Some(Role::Leaving) if self.mover.is_done() => {
                 // The hand-over is complete, so the replica can be deleted, unless it has orphans, which exist nowhere
                 // else. In that case it only leaves the table, and the node keeps it without peers until its orphans
                 // are dismissed.
-                if step.shard.orphans().next().is_none() {
+                if cx.shard.orphans().next().is_none() {
                     return ReplicaDisposition::Delete;
                 }
-                draft.placement(step.shard).remove(me);
+                draft.placement(cx.shard).remove(me);
             }
             // The shard is in service (`is_open`), but the table does not list this replica: its node was retired and
             // has returned. The replica may have writes that no other one has, so list it as leaving, which makes it
             // hand them over.
-            None if placement.is_open => draft.placement(step.shard).set_role(me, Role::Leaving),
+            None if placement.is_open => draft.placement(cx.shard).set_role(me, Role::Leaving),
             Some(Role::Leaving) if self.service.is_idle() => {
-                self.mover.leave(step, placement, &mut self.outbox)
+                self.mover.leave(cx, placement, &mut self.outbox)
             }
             None | Some(Role::Leaving) => {}
             // The shard went through a quorum-loss recovery without this replica. A joining replica has only copied
             // data, so delete it. An empty replacement can then join the new generation.
-            Some(Role::Joining { .. }) if step.shard.is_superseded() => {
+            Some(Role::Joining { .. }) if cx.shard.is_superseded() => {
                 return ReplicaDisposition::Delete;
             }
             // No serving replica is left to copy from, and this one is only in memory. Remove it from the placement, so
             // that the shard can restart empty.
-            Some(Role::Joining { .. }) if is_volatile && placement.serving().next().is_none() => {
-                draft.placement(step.shard).remove(me);
+            Some(Role::Joining { .. }) if is_in_memory && placement.serving().next().is_none() => {
+                draft.placement(cx.shard).remove(me);
                 return ReplicaDisposition::Delete;
             }
             Some(Role::Serving | Role::Joining { .. }) => {
-                self.mover.cancel_leave(step);
+                self.mover.cancel_leave(cx);
                 if driver == Some(me) {
-                    self.mover.drive(step, draft, &mut self.outbox);
+                    self.mover.drive(cx, draft, &mut self.outbox);
                 }
             }
         }
@@ -249,7 +245,7 @@ impl ReplicaAgent {
     /// (`abstaining`), and the order in which the replicas should be primary.
     fn follow_placement(
         &mut self,
-        step: &mut Step<'_>,
+        cx: &mut Step<'_>,
         placement: &Placement,
         role: Option<Role>,
         driver: Option<NodeId>,
@@ -258,30 +254,30 @@ impl ReplicaAgent {
         // If the table has dropped this replica, keep its peers until the outcomes of its accepted requests have
         // arrived.
         if role.is_some() || self.service.is_idle() {
-            self.set_peers(step, wanted_peers(step.shard, placement, driver));
+            self.set_peers(cx, wanted_peers(cx.shard, placement, driver));
         }
-        let abstaining = mover::abstaining(placement, step.shard.config().voters);
-        step.shard.set_abstaining(step.now, abstaining, step.output);
+        let abstaining = mover::abstaining(placement, cx.shard.config().voters);
+        cx.shard.set_abstaining(cx.now, abstaining, cx.output);
         let preference = Vec::from_iter(placement.serving().filter(|_| placement.is_at_rest()));
-        step.shard.run_strong(step.now, StrongInput::Prefer(&preference), step.output);
+        cx.shard.run_strong(cx.now, StrongInput::Prefer(&preference), cx.output);
     }
 
     /// Completes the shard's output, in place of [`Shard::finish`], and returns the messages to send.
-    pub(crate) fn finish(&mut self, step: &mut Step<'_>) -> Vec<Outgoing> {
-        self.service.resume(step, &mut self.outbox);
-        step.shard.finish(step.now, step.output);
-        self.service.collect(step.shard, &mut self.outbox);
+    pub(crate) fn finish(&mut self, cx: &mut Step<'_>) -> Vec<Outgoing> {
+        self.service.resume(cx, &mut self.outbox);
+        cx.shard.finish(cx.now, cx.output);
+        self.service.collect(cx.shard, &mut self.outbox);
         std::mem::take(&mut self.outbox)
     }
 
     /// Makes `members` the shard's peers: reports linked new members to the shard as up, and former ones as down.
-    fn set_peers(&mut self, step: &mut Step<'_>, members: BTreeSet<NodeId>) {
+    fn set_peers(&mut self, cx: &mut Step<'_>, members: BTreeSet<NodeId>) {
         for peer in members.symmetric_difference(&self.members) {
             match self.links.get(peer) {
                 Some(round_trip) if members.contains(peer) => {
-                    step.handle_input(Input::PeerUp(*peer, *round_trip))
+                    cx.handle_input(Input::PeerUp(*peer, *round_trip))
                 }
-                Some(_) => step.handle_input(Input::PeerDown(*peer)),
+                Some(_) => cx.handle_input(Input::PeerDown(*peer)),
                 None => {}
             }
         }
@@ -293,7 +289,7 @@ impl ReplicaAgent {
 ///
 /// This also takes from the shard the dots of any late writes that it has just finished with (`resumed_late_dots`). The
 /// route then sends this node's clients only to replicas that have those dots.
-fn own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
+fn take_own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
     // A replica that does not serve may have been away, and missed a mode switch. The node's table may be too old to
     // show that. So such a replica reports its epoch only after a handshake with a serving one. That does not apply
     // once it has begun to leave the roster.

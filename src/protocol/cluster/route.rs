@@ -69,12 +69,12 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const DECLINE_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long other replicas are preferred to one that cannot store writes.
-const AVOID_TIME: Duration = Duration::from_secs(5);
+const AVOID_UNWRITABLE_TIME: Duration = Duration::from_secs(5);
 
 /// How long recent writes are remembered, and for how many origins at most. After this time, several gossip rounds have
 /// spread a write to the other replicas.
-const RECENT_TIME: Duration = Duration::from_secs(10);
-const RECENT_MAX: usize = 8;
+const RECENT_WRITE_TIME: Duration = Duration::from_secs(10);
+const RECENT_WRITES_MAX: usize = 8;
 
 /// New requests are refused while more than this many bytes of requests are in flight.
 const PENDING_BYTES_MAX: usize = 256 << 20;
@@ -88,7 +88,7 @@ pub(crate) struct Calls<T> {
     bytes: usize,
     /// The client whose calls were added last: its id, the index of its first call, and whether any of its calls
     /// writes.
-    client: Option<(u64, usize, bool)>,
+    last_client: Option<(u64, usize, bool)>,
 }
 
 /// The output of a [`Route`]: messages to send, and outcomes to deliver.
@@ -178,7 +178,7 @@ struct Pending<T> {
     /// The replica that has the batch, and when it was sent there. `None` while no replica is usable.
     target: Option<(NodeId, Time)>,
     /// The recent writes that the target must have before it executes the batch.
-    after: Vec<Dot>,
+    required_dots: Vec<Dot>,
     /// The batch's oldest ticket, if it has tickets.
     first_ticket: Option<Ticket>,
     /// Whether the batch has been sent to another node.
@@ -200,14 +200,14 @@ struct Pending<T> {
     refused_by: Vec<NodeId>,
     /// Whether a replica has declined the batch as `Loading` or `Behind`, so that the batch may be waiting for data to
     /// reach that replica.
-    awaits_copy: bool,
+    awaits_catch_up: bool,
     /// When the work that the batch waits for last made progress; see `record_progress`.
     progress_at: Option<Time>,
 }
 
 impl<T> Default for Calls<T> {
     fn default() -> Self {
-        Self { calls: Vec::new(), requesters: Vec::new(), bytes: 0, client: None }
+        Self { calls: Vec::new(), requesters: Vec::new(), bytes: 0, last_client: None }
     }
 }
 
@@ -222,14 +222,14 @@ impl<T> Calls<T> {
     /// calls are never split.
     pub(crate) fn is_full_for(&self, client: u64, call: &Call) -> bool {
         self.bytes + call.bytes() > LARGE_BYTES / 2
-            && self.client.is_some_and(|(last, ..)| last != client)
+            && self.last_client.is_some_and(|(last, ..)| last != client)
     }
 
     /// Adds a call. The calls of one client must be added consecutively. If they include a write, that client's reads
     /// become `OrderedRead`s, which keep their place among the writes.
     #[inline]
     pub(crate) fn push(&mut self, client: u64, mut call: Call, requester: T) {
-        let current = self.client.filter(|(last, ..)| *last == client);
+        let current = self.last_client.filter(|(last, ..)| *last == client);
         let (_, first, had_write) = current.unwrap_or((client, self.calls.len(), false));
         let is_write = call.kind == CallKind::Write;
         if is_write && !had_write {
@@ -237,7 +237,7 @@ impl<T> Calls<T> {
         } else if had_write && !is_write {
             call.kind = CallKind::OrderedRead;
         }
-        self.client = Some((client, first, had_write || is_write));
+        self.last_client = Some((client, first, had_write || is_write));
         self.bytes += call.bytes();
         self.calls.push(Call { run: first as u32, ..call });
         self.requesters.push(Some(requester));
@@ -276,7 +276,7 @@ impl<T> Pending<T> {
             maybe_executed_since: now,
             search_began: now,
             target: None,
-            after: Vec::new(),
+            required_dots: Vec::new(),
             was_forwarded: false,
             is_in_doubt: false,
             returned: 0,
@@ -285,7 +285,7 @@ impl<T> Pending<T> {
             hedge: Hedge::default(),
             read_progress: BTreeMap::new(),
             refused_by: Vec::new(),
-            awaits_copy: false,
+            awaits_catch_up: false,
             progress_at: None,
         }
     }
@@ -296,8 +296,8 @@ impl<T> Pending<T> {
     fn enforce_read_order(&mut self, from: NodeId, index: u32, reply: Reply) -> Reply {
         let call = self.calls.get(index as usize).filter(|it| it.kind == CallKind::Read);
         let Some(call) = call.filter(|_| reply.is_executed()) else { return reply };
-        let (reader, last) = self.read_progress.entry(call.run).or_insert((from, index));
-        if *reader != from {
+        let (first_replica, last) = self.read_progress.entry(call.run).or_insert((from, index));
+        if *first_replica != from {
             return Reply::Refused(Refusal::NoQuorum);
         }
         *last = index.max(*last);
@@ -454,14 +454,17 @@ impl<T> Route<T> {
     fn issue_tickets(&mut self, pending: &mut Pending<T>) {
         let is_useful = self.epoch.is_strong() && self.replicas.len() > 1;
         let Some(incarnation) = self.incarnation.filter(|_| is_useful) else { return };
-        let mut open_tickets =
+        let mut unanswered_tickets =
             Vec::from_iter(self.pending.values().filter_map(|it| it.first_ticket));
-        open_tickets.sort_unstable_by_key(|it| it.number);
+        unanswered_tickets.sort_unstable_by_key(|it| it.number);
         // The node's own replica numbers its tickets separately, under `Ticket::sender_of`. The route needs a different
         // sender id, and uses the bitwise NOT of that one.
         let sender = (self.epoch, !Ticket::sender_of(self.me), incarnation);
-        let mut next_ticket =
-            self.tickets.issue(sender, pending.bytes > LARGE_BYTES, &mut open_tickets.into_iter());
+        let mut next_ticket = self.tickets.issue(
+            sender,
+            pending.bytes > LARGE_BYTES,
+            &mut unanswered_tickets.into_iter(),
+        );
         let calls = Arc::make_mut(&mut pending.calls);
         for call in calls.iter_mut().filter(|it| !is_independent_read(it)) {
             call.ticket = Some(Box::new(next_ticket()));
@@ -505,14 +508,14 @@ impl<T> Route<T> {
         }
         // The replica has accepted the batch, which proves that it has the recent writes that the batch listed.
         for write in
-            self.recent_writes.iter_mut().filter(|write| pending.after.contains(&write.dot))
+            self.recent_writes.iter_mut().filter(|write| pending.required_dots.contains(&write.dot))
         {
             write.holder = from;
         }
         self.record_reply(now, from, &pending, &replies);
         out.replies.reserve(replies.len());
         // If the only replica that has the batch answers all of it in this message, its reads cannot be out of order.
-        let is_final_reply = answers_whole_batch && pending.hedge.second.is_none();
+        let is_sole_reply = answers_whole_batch && pending.hedge.second.is_none();
         for (index, reply) in replies {
             if let Reply::Void(term) = reply
                 && pending.requesters.get(index as usize).is_some_and(Option::is_some)
@@ -524,7 +527,7 @@ impl<T> Route<T> {
                 continue;
             }
             let reply =
-                if is_final_reply { reply } else { pending.enforce_read_order(from, index, reply) };
+                if is_sole_reply { reply } else { pending.enforce_read_order(from, index, reply) };
             if let Some((requester, reply)) = pending.resolve_call(from, index, reply) {
                 if reply == Reply::Refused(Refusal::Unknown) {
                     self.end_term(pending.term);
@@ -534,7 +537,7 @@ impl<T> Route<T> {
         }
         match pending.unanswered {
             0 => self.pending_bytes -= pending.bytes,
-            open if open == pending.returned => self.repeat_returned(now, pending, out),
+            unanswered if unanswered == pending.returned => self.repeat_returned(now, pending, out),
             _ => drop(self.pending.insert(batch, pending)),
         }
     }
@@ -570,7 +573,7 @@ impl<T> Route<T> {
     ) {
         let Some(pending) = self.take_pending(from, batch) else { return };
         let Some(mut pending) = self.end_attempt(now, from, batch, pending, out) else { return };
-        pending.awaits_copy |= matches!(why, Decline::Behind | Decline::Loading);
+        pending.awaits_catch_up |= matches!(why, Decline::Behind | Decline::Loading);
         match why {
             Decline::Behind => {
                 // The replica lacks recent writes. Send requests to one that has them instead.
@@ -625,9 +628,9 @@ impl<T> Route<T> {
 
     /// Retries, hedges and times out pending batches.
     pub(crate) fn tick(&mut self, now: Time, out: &mut Routed<T>) {
-        self.recent_writes.retain(|write| now.since(write.at) < RECENT_TIME);
+        self.recent_writes.retain(|write| now.since(write.at) < RECENT_WRITE_TIME);
         self.pinned_replica.take_if(|_| self.recent_writes.is_empty());
-        self.unwritable_at.retain(|_, at| now.since(*at) < AVOID_TIME);
+        self.unwritable_at.retain(|_, at| now.since(*at) < AVOID_UNWRITABLE_TIME);
         let round_trips = self
             .replicas
             .iter()
@@ -670,13 +673,13 @@ impl<T> Route<T> {
             let round_trips =
                 self.replicas.iter().filter_map(|node| self.transfers.round_trip(*node));
             let slack = ROUND_TRIPS_MAX * slack::of(round_trips.max().unwrap_or_default());
-            let mut open_calls = pending
+            let mut unanswered_calls = pending
                 .calls
                 .iter()
                 .zip(&pending.requesters)
                 .filter(|(_, requester)| requester.is_some());
             (pending.is_in_doubt || pending.target.is_some_and(|(to, _)| to != self.me))
-                && open_calls.any(|(call, _)| call.kind == CallKind::Write)
+                && unanswered_calls.any(|(call, _)| call.kind == CallKind::Write)
                 && self.transfers.is_overdue(deadline + slack, pending.progress_at, now)
         };
         for id in Vec::from_iter(self.pending.iter().filter(is_overdue).map(|(id, _)| *id)) {
@@ -705,7 +708,7 @@ impl<T> Route<T> {
                     self.transfers.pending_at(to, *id).max(second.flatten())
                 }
                 // The batch waits for a replica and not for data, so no transfer extends its timeouts.
-                None if !pending.awaits_copy && !may_have_late_writes => None,
+                None if !pending.awaits_catch_up && !may_have_late_writes => None,
                 // The batch waits for a replica to catch up, or is at the node's own replica, which has its own
                 // deadlines. Any transfer of the shard counts.
                 _ => self.transfers.progressed_at(),
@@ -813,7 +816,7 @@ impl<T> Route<T> {
                 pending.maybe_executed_since = now;
             }
             let batch = self.build_batch(now, self.next_id, to, &pending);
-            pending.after.clone_from(&batch.after);
+            pending.required_dots.clone_from(&batch.after);
             out.send.push(Outgoing { to, message: Message::Batch(batch) });
         }
         self.pending.insert(self.next_id, pending);
@@ -865,7 +868,8 @@ impl<T> Route<T> {
             Some(write) if write.dot.seq > dot.seq => {}
             Some(write) => *write = new,
             None => {
-                self.recent_writes.drain(..self.recent_writes.len().saturating_sub(RECENT_MAX - 1));
+                self.recent_writes
+                    .drain(..self.recent_writes.len().saturating_sub(RECENT_WRITES_MAX - 1));
                 self.recent_writes.push(new);
             }
         }

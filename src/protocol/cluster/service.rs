@@ -39,18 +39,18 @@ use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 const TOKEN_MARK: u64 = 1 << 63;
 
 /// How long a batch waits for its sender's earlier writes, and how many batches may wait.
-const WAIT_TIME: Duration = Duration::from_millis(500);
-const WAITING_MAX: usize = 1_024;
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(500);
+const WAITING_BATCHES_MAX: usize = 1_024;
 
 /// How long an entry of `forwarded_writes` may delay its sender's batches. That is enough for several gossip rounds to
 /// bring the write, and ends before the sender's route gives up its search for a replica.
-const FORWARDED_TIME: Duration = Duration::from_secs(4);
+const FORWARDED_WRITE_WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// Replies are sent in messages of about this many bytes.
 const MESSAGE_BYTES: usize = 256 << 10;
 
 /// The longest reply to another node. It has to fit into one network frame.
-const FORWARDED_REPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 1_024;
+const REMOTE_REPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 1_024;
 
 /// Executes routed batches at one replica, and tracks those in progress.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub(super) struct Service {
     /// The batches that wait for their senders' earlier writes, each with its arrival time and its sender.
     waiting_batches: VecDeque<(Time, NodeId, Batch)>,
     /// The submitted calls whose outcomes the shard delivers later.
-    open_calls: BTreeMap<Token, Caller>,
+    pending_calls: BTreeMap<Token, Caller>,
     /// For each sending node, its last write that this replica has answered but not yet received, and the time of that
     /// answer.
     ///
@@ -88,13 +88,13 @@ struct Caller {
 
 impl Service {
     pub(super) fn new(layout: Layout, seed: u64) -> Self {
-        let (waiting_batches, open_calls, rng) =
+        let (waiting_batches, pending_calls, rng) =
             (VecDeque::new(), BTreeMap::new(), fastrand::Rng::with_seed(seed));
         Self {
             layout,
             is_serving: false,
             waiting_batches,
-            open_calls,
+            pending_calls,
             forwarded_writes: BTreeMap::new(),
             reported_at: Time::START,
             last_token: 0,
@@ -105,7 +105,7 @@ impl Service {
 
     /// Whether every accepted call has been answered.
     pub(super) fn is_idle(&self) -> bool {
-        self.open_calls.is_empty()
+        self.pending_calls.is_empty()
     }
 
     /// Executes, queues or declines a batch.
@@ -121,8 +121,9 @@ impl Service {
 
     /// Retries the waiting batches.
     pub(super) fn resume(&mut self, step: &mut Step<'_>, outbox: &mut Vec<Outgoing>) {
-        self.forwarded_writes
-            .retain(|_, (dot, at)| !step.shard.holds(*dot) && step.now.since(*at) < FORWARDED_TIME);
+        self.forwarded_writes.retain(|_, (dot, at)| {
+            !step.shard.holds(*dot) && step.now.since(*at) < FORWARDED_WRITE_WAIT_MAX
+        });
         for (arrived_at, node, batch) in std::mem::take(&mut self.waiting_batches) {
             self.admit(step, arrived_at, node, batch, outbox);
         }
@@ -133,7 +134,7 @@ impl Service {
     pub(super) fn collect(&mut self, shard: &mut Shard, outbox: &mut Vec<Outgoing>) {
         let finished = shard.answered().extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0);
         for (token, outcome) in finished.collect::<Vec<_>>() {
-            if let Some(caller) = self.open_calls.remove(&token) {
+            if let Some(caller) = self.pending_calls.remove(&token) {
                 // The write was made at another replica, in eventual mode; see `forwarded_writes`.
                 if let Some((stamp, dot)) = outcome.last_write()
                     && !stamp.epoch.is_strong()
@@ -147,7 +148,7 @@ impl Service {
         let now = shard.state().now();
         if !self.is_idle() && now.since(self.reported_at) >= REPORT_INTERVAL {
             self.reported_at = now;
-            shard.report_pending(now, self.open_calls.values().map(|it| (it.node, it.batch)));
+            shard.report_pending(now, self.pending_calls.values().map(|it| (it.node, it.batch)));
         }
     }
 
@@ -166,8 +167,8 @@ impl Service {
         {
             None => self.execute(step, node, &batch, outbox),
             Some(Decline::Behind)
-                if step.now.since(arrived_at) < WAIT_TIME
-                    && self.waiting_batches.len() < WAITING_MAX =>
+                if step.now.since(arrived_at) < BATCH_WAIT_MAX
+                    && self.waiting_batches.len() < WAITING_BATCHES_MAX =>
             {
                 self.waiting_batches.push_back((arrived_at, node, batch));
             }
@@ -268,7 +269,7 @@ impl Service {
             Submission { token, task, moment, accepts_stale, in_order, ticket, author, age };
         let outcome = step.shard.submit(step.now, submission, step.output);
         if outcome.is_none() {
-            self.open_calls.insert(token, caller);
+            self.pending_calls.insert(token, caller);
         }
         outcome
     }
@@ -287,7 +288,7 @@ impl Service {
         let written = outcome.written.clone();
         let mut reply = Reply::new(outcome, shard.wire_level());
         let bytes = reply.bytes();
-        if bytes > FORWARDED_REPLY_BYTES_MAX && caller.node != shard.config().node {
+        if bytes > REMOTE_REPLY_BYTES_MAX && caller.node != shard.config().node {
             let too_long = Outcome::failed(Failure::ReplyTooLong).with(written);
             reply = Reply::new(too_long, shard.wire_level());
         }

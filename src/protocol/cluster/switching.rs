@@ -46,7 +46,7 @@ pub(crate) fn unreachable(
 
 /// Returns the shards that have too few live replicas to switch.
 pub(crate) fn stuck_shards(overview: &Overview, reports: &Reports, to: Mode) -> Vec<ShardId> {
-    let replaces_voters = overview.level >= LEVEL_22;
+    let can_replace_voters = overview.level >= LEVEL_22;
     overview.shards_where(|shard, placement| {
         let is_done = placement.is_settled && overview.table().mode == to;
         // A shard needs no quorum if it is already in the target mode. Nor does it need one in eventual mode from wire
@@ -54,7 +54,7 @@ pub(crate) fn stuck_shards(overview: &Overview, reports: &Reports, to: Mode) -> 
         let can_switch = reports.serving(shard, placement).iter().any(|(_, report)| {
             report.has_quorum
                 || report.mode == to
-                || replaces_voters && report.mode == Mode::Eventual
+                || can_replace_voters && report.mode == Mode::Eventual
         });
         !is_done && (placement.is_lost(&overview.gone) || !can_switch)
     })

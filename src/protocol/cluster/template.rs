@@ -54,10 +54,14 @@ impl Template {
 
 /// Creates an empty shard. If the node has a journal, also returns the initial records, and derives the shard's
 /// incarnation from `incarnation_seed`, which must be random.
-pub(crate) fn empty_shard(config: Config, has_journal: bool, random: u32) -> (Shard, Output) {
+pub(crate) fn empty_shard(
+    config: Config,
+    has_journal: bool,
+    incarnation_seed: u32,
+) -> (Shard, Output) {
     if !has_journal {
         return (Shard::new(config), Output::default());
     }
-    let (shard, append) = Recovery::new(config.hash_seed).into_shard(config, random);
+    let (shard, append) = Recovery::new(config.hash_seed).into_shard(config, incarnation_seed);
     (shard, Output { append, ..Output::default() })
 }

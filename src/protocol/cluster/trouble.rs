@@ -64,7 +64,7 @@ pub(crate) fn is_at_rest(overview: &Overview, reports: &Reports) -> bool {
         && overview
             .members()
             .intersection(&overview.up)
-            .all(|it| follows_table(overview, reports, *it))
+            .all(|it| matches_table(overview, reports, *it))
         && troubles(overview, reports).is_empty()
 }
 
@@ -131,7 +131,7 @@ fn shard_troubles(
 
 /// Whether `node` has this version of the table, and exactly the replicas that the table assigns to it, apart from any
 /// that it keeps for their orphans.
-fn follows_table(overview: &Overview, reports: &Reports, node: NodeId) -> bool {
+fn matches_table(overview: &Overview, reports: &Reports, node: NodeId) -> bool {
     let table = overview.table();
     reports.0.get(&node).is_some_and(|report| report.version == table.version)
         && table.placements().all(|(shard, placement)| {
