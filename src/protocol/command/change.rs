@@ -71,10 +71,10 @@ impl Change {
         hint: Option<u64>,
         field: &Field,
         content: &Content,
-        is_last: bool,
+        is_last_cell_of_key: bool,
     ) -> Option<Self> {
         match hint.and_then(|code| HINT_EVENTS.get(usize::try_from(code).ok()?)) {
-            Some((REPLACED, _)) if !is_last => Some(Self::SILENT),
+            Some((REPLACED, _)) if !is_last_cell_of_key => Some(Self::SILENT),
             Some((REPLACED, _)) | None => Self::of(field, content),
             Some(&(name, class)) => Some(Self { name, class }),
         }

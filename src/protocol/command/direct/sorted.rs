@@ -238,7 +238,8 @@ fn store_result(
     // The new members report the keyspace event `event`. The deletion of the old value (`REPLACED`) reports `del`, but
     // only if the result is empty.
     cx.set_events(event, REPLACED);
-    cx.clear(key, !scores.is_empty());
+    let has_members = !scores.is_empty();
+    cx.clear(key, has_members);
     for (member, score) in scores {
         cx.put(key, role::sorted_field(member), Content::from(&role::score_value(*score)[..]));
     }

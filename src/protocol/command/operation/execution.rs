@@ -121,11 +121,12 @@ impl<'a> Execution<'a> {
         }
         // Staging applies the task's writes to large keys directly in the store, and undoes them when it is dropped.
         // Drop it first, so that the causal contexts below describe the store as it was before the task.
-        let Some(live_indexes) = self.staging.take().map(|staging| staging.live_cells()) else {
+        let Some(surviving_indexes) = self.staging.take().map(|staging| staging.live_cells())
+        else {
             return (self.cells, answer);
         };
         for (index, end_marker_time_max) in std::mem::take(&mut self.awaiting_context) {
-            if live_indexes.binary_search(&index).is_ok() {
+            if surviving_indexes.binary_search(&index).is_ok() {
                 let cell = &self.cells[index];
                 let (key, seen) =
                     self.causal_context(&cell.key, &cell.field, &cell.content, end_marker_time_max);
@@ -135,7 +136,7 @@ impl<'a> Execution<'a> {
         }
         let mut indexes = 0..;
         self.cells.retain(|_| {
-            indexes.next().is_some_and(|index| live_indexes.binary_search(&index).is_ok())
+            indexes.next().is_some_and(|index| surviving_indexes.binary_search(&index).is_ok())
         });
         (self.cells, answer)
     }
@@ -347,9 +348,9 @@ impl<'a> Execution<'a> {
     }
 
     /// Deletes the keys whose stored names `should_delete` accepts, as for `FLUSHDB` or `FLUSHALL`.
-    pub(in crate::protocol::command) fn flush(&mut self, covers: impl Fn(&[u8]) -> bool) {
+    pub(in crate::protocol::command) fn flush(&mut self, should_delete: impl Fn(&[u8]) -> bool) {
         let mut keys = Vec::new();
-        self.each_stored_key(|key, _| keys.extend(covers(key).then(|| key.clone())));
+        self.each_stored_key(|key, _| keys.extend(should_delete(key).then(|| key.clone())));
         // The order in which the keys were found differs between replicas. Sort them, so that all replicas write the
         // same cells under the same dots.
         keys.sort_unstable();

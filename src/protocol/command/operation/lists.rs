@@ -178,8 +178,8 @@ impl<'a> Lists<'a> {
             }
             Self::Range(key, start, end) => cx.read_as(key, Kind::List, |view| {
                 let span = span(*start, *end, length(view)).unwrap_or(0..0);
-                let skipped = view.elements().skip(span.start).take(span.len());
-                Answer::bulks(skipped.map(|(_, element)| element))
+                let in_range = view.elements().skip(span.start).take(span.len());
+                Answer::bulks(in_range.map(|(_, element)| element))
             }),
             Self::Length(key) => cx.read_as(key, Kind::List, |view| Answer::count(length(view))),
             Self::Index(key, index) => cx.read_as(key, Kind::List, |view| {
@@ -264,11 +264,11 @@ fn next_push_number(view: VisibleKey<'_>, end: End) -> i64 {
     // The first `LPUSH` takes a negative number, so that a place's sign shows which end was pushed to. Keyspace events
     // use it to tell `lpush` from `rpush`.
     let first = if end == End::Left { -SPACING } else { 0 };
-    outermost.map_or(first, |(place, _)| step_towards(place.number, end))
+    outermost.map_or(first, |(place, _)| next_number_towards(place.number, end))
 }
 
 /// Returns the number that is `SPACING` further towards `end` than `number`.
-fn step_towards(number: i64, end: End) -> i64 {
+fn next_number_towards(number: i64, end: End) -> i64 {
     match end {
         End::Left => number.saturating_sub(SPACING),
         End::Right => number.saturating_add(SPACING),
@@ -312,17 +312,17 @@ fn push(
 /// the number that a push at the list's end would take.
 fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], next_number: i64) {
     // If the list ends with a block of the copy, continue that block: get its number, next index and size.
-    let open_block = cx.read(key, |view| {
+    let last_block = cx.read(key, |view| {
         let (last, _) =
             view.elements().next_back().filter(|(place, _)| place.origin == COPY_ORIGIN)?;
         let block = view.elements().rev().take_while(|(place, _)| place.number == last.number);
         let bytes: usize = block.map(|(_, element)| element.len()).sum();
         Some((last.number, last.index.saturating_add(1), bytes))
     });
-    let (mut number, mut index, mut bytes) = open_block.unwrap_or((next_number, 0, 0));
+    let (mut number, mut index, mut bytes) = last_block.unwrap_or((next_number, 0, 0));
     for element in elements {
         if index >= COPY_BLOCK_ELEMENTS_MAX || bytes >= COPY_BLOCK_BYTES_MAX {
-            (number, index, bytes) = (step_towards(number, End::Right), 0, 0);
+            (number, index, bytes) = (next_number_towards(number, End::Right), 0, 0);
         }
         let place = ListPosition { number, origin: COPY_ORIGIN, index };
         cx.put(key, role::list_field(place), Content::from(&**element));
@@ -428,16 +428,16 @@ fn insert(
     // The new element needs a number between those of its neighbours. If there is none, some of the following elements
     // get new numbers too: as few as make enough room. `moved` lists them. The new element and the moved ones then get
     // numbers that are `gap` apart, counting from the left neighbour's.
-    let (left_number, step, moved) = cx.read(key, |view| {
+    let (left_number, gap, moved) = cx.read(key, |view| {
         let mut elements = view.elements().skip(new_index - 1);
         let left_number = elements.next().map_or(0, |(place, _)| place.number);
         let mut moved = Vec::new();
         for (place, element) in elements {
             // See whether this element can keep its number, if the new and the moved elements are spread evenly between
             // the left neighbour and it.
-            let step = place.number.saturating_sub(left_number) / (moved.len() as i64 + 2);
-            if step >= RENUMBERED_SPACING_MIN || step > 0 && moved.is_empty() {
-                return (left_number, step, moved);
+            let gap = place.number.saturating_sub(left_number) / (moved.len() as i64 + 2);
+            if gap >= RENUMBERED_SPACING_MIN || gap > 0 && moved.is_empty() {
+                return (left_number, gap, moved);
             }
             moved.push((place, element.to_vec()));
         }
@@ -450,7 +450,7 @@ fn insert(
     let elements = moved.into_iter().map(|(_, element)| element);
     let (origin, index, mut number) = (cx.origin(), first_place_index(cx), left_number);
     for element in std::iter::once(element.to_vec()).chain(elements) {
-        number = number.saturating_add(step);
+        number = number.saturating_add(gap);
         places.insert(ListPosition { number, origin, index }, element.into());
     }
     for (place, content) in places {

@@ -403,7 +403,7 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
 
 /// Executes `INCRBY`: adds `by` to this origin's count, or in some cases of strong mode writes the result as a string.
 fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
-    let (before, own_count, is_absent, sum_fits) = cx.read_as(key, Kind::Text, |view| {
+    let (before, own_count, is_absent, old_total_fits) = cx.read_as(key, Kind::Text, |view| {
         // The exact total of the string and all counts. It is `None` if the key has no counts, and so is
         // `old_total_fits`.
         let sum = view.sum();
@@ -416,9 +416,9 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         };
         let before = before.ok_or(Refused::NotInteger);
         let is_absent = view.kind().is_none();
-        let sum_fits = sum.map(|sum| i64::try_from(sum).is_ok());
+        let old_total_fits = sum.map(|sum| i64::try_from(sum).is_ok());
         let own_count = view.count(cx.origin()).filter(|_| !is_absent);
-        (before, own_count, is_absent, sum_fits)
+        (before, own_count, is_absent, old_total_fits)
     })?;
     let sum = before? + i128::from(by);
     let after = clamp_counter(sum);
@@ -438,7 +438,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     // - Below level 23, the log never writes counts.
     // - At level 23, it writes them only to a key that already has some, so that `old_total_fits` is not `None`.
     // - From level 24, where `must_merge` is true, it writes a key's first count too.
-    let may_write_count = sum_fits.unwrap_or(cx.must_merge())
+    let may_write_count = old_total_fits.unwrap_or(cx.must_merge())
         && count.is_some()
         && cx.context.level >= Some(LEVEL_23);
     if cx.mode() == Mode::Strong && !may_write_count {

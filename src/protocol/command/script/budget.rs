@@ -222,9 +222,9 @@ impl Budget {
 
     /// Records the state just before the script's first instruction: the interpreter's heap size, and the length of the
     /// script's longest argument.
-    pub(super) fn record_baseline(&self, used: usize, longest_argument: usize) {
+    pub(super) fn record_baseline(&self, heap_bytes: usize, longest_argument: usize) {
         self.largest_allocation.set(longest_argument);
-        self.heap_at_last_tick.set(used);
+        self.heap_at_last_tick.set(heap_bytes);
     }
 
     /// Returns the part of the work so far that is the same in every interpreter.
@@ -372,9 +372,9 @@ impl Budget {
             let is_over = self.instructions.get() > TRIAL_INSTRUCTIONS_MAX;
             return if is_over { Err(self.abort(Abort::Work)) } else { Ok(()) };
         }
-        let used = lua.used_memory();
-        let grown = used.saturating_sub(self.heap_at_last_tick.get());
-        self.largest_allocation.set(self.largest_allocation.get().max(grown));
+        let heap_bytes = lua.used_memory();
+        let growth_bytes = heap_bytes.saturating_sub(self.heap_at_last_tick.get());
+        self.largest_allocation.set(self.largest_allocation.get().max(growth_bytes));
         // The surcharge per instruction is lower if the meter runs. The meter charges for long strings itself, and the
         // calls that report to it are counted as instructions too.
         let weight_bytes = match self.pass {
@@ -382,8 +382,9 @@ impl Budget {
             Pass::Estimated => 2 * WEIGHT_BYTES,
             Pass::Exact => 8 * WEIGHT_BYTES,
         };
-        let weight = self.largest_allocation.get() / weight_bytes;
-        let mut surcharge = grown / BYTES_PER_UNIT + weight * TICK_INSTRUCTIONS as usize;
+        let extra_per_instruction = self.largest_allocation.get() / weight_bytes;
+        let mut surcharge =
+            growth_bytes / BYTES_PER_UNIT + extra_per_instruction * TICK_INSTRUCTIONS as usize;
         // One replica may finish a script in a trial, while another has to repeat it in a fresh interpreter, and both
         // must get the same result. A trial does not track chains of metatables. So charge for them only after more
         // instructions than any trial may execute.
@@ -395,8 +396,8 @@ impl Budget {
         // Strings with colliding hashes slow down the creation of further ones. An early collection frees those that
         // are garbage.
         let has_many_collisions =
-            self.meter.borrow().wants_collection((used / BYTES_PER_UNIT) as u64);
-        if used >= self.collect_at.get() || has_many_collisions {
+            self.meter.borrow().wants_collection((heap_bytes / BYTES_PER_UNIT) as u64);
+        if heap_bytes >= self.collect_at.get() || has_many_collisions {
             // Garbage must be collected only here, at points that are the same at every replica. But a full collection
             // restarts Lua's automatic collector, so stop that again after each one. `forget_collected` may run a
             // second collection, to update the meter's list of colliding strings, and `forgetting_work` is the cost of
@@ -407,7 +408,7 @@ impl Budget {
             self.meter.borrow_mut().forget_collected(lua)?;
             lua.gc_stop();
             self.collect_at.set(COLLECT_BYTES.max(lua.used_memory() / 2 * 3));
-            surcharge += used / BYTES_PER_UNIT;
+            surcharge += heap_bytes / BYTES_PER_UNIT;
         }
         self.heap_at_last_tick.set(lua.used_memory());
         self.surcharges.set(self.surcharges.get() + surcharge as u64);

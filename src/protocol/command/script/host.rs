@@ -243,8 +243,10 @@ impl<'h, 'd> Host<'h, 'd> {
         self.has_written |= command.flags.has(Flags::WRITE);
         // A stream read may find that its reply is too long (`TooMuch`) only after it has marked entries as delivered.
         // The script is then aborted, which undoes those writes.
-        let is_half_done = cells > 0 && answer == Answer::Refused(Refused::TooMuch);
-        if is_half_done || self.cx.exceeds_write_limit() || self.published_bytes > MEMORY_BYTES_MAX
+        let has_partial_write = cells > 0 && answer == Answer::Refused(Refused::TooMuch);
+        if has_partial_write
+            || self.cx.exceeds_write_limit()
+            || self.published_bytes > MEMORY_BYTES_MAX
         {
             return Err(self.budget.abort(Abort::Memory));
         }
@@ -418,7 +420,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     redis.set("REDIS_VERSION", "7.0.15")?;
     // Returns the function that builds `{field = text}`. As in Redis, an error loses a leading `-`, and gets the code
     // `ERR` if it is a single word.
-    let reply_builder = |field: &'static str| {
+    let table_builder = |field: &'static str| {
         move |lua: &Lua, text: Value| {
             let (field, text) = match text {
                 Value::String(text) if field == "err" && !text.as_bytes().contains(&b' ') => (
@@ -435,8 +437,8 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
             lua.create_table_from([(field, lua.create_string(text)?)])
         }
     };
-    redis.set("error_reply", lua.create_function(reply_builder("err"))?)?;
-    redis.set("status_reply", lua.create_function(reply_builder("ok"))?)?;
+    redis.set("error_reply", lua.create_function(table_builder("err"))?)?;
+    redis.set("status_reply", lua.create_function(table_builder("ok"))?)?;
     let budget = Rc::clone(budget);
     let sha1hex = move |_: &Lua, text: Text| {
         budget.charge(SHA1_WORK + text.as_bytes().len() as u64).map(|()| sha1_hex(&text.as_bytes()))

@@ -270,7 +270,7 @@ impl<'a> Rewriter<'a> {
     /// Reads an expression, if one starts here.
     fn read_expression(&mut self) {
         // The number of `and` and `or` so far, and the tokens of a comparison's left side while its right side is read.
-        let (mut jumps, mut left_of_comparison) = (0, None);
+        let (mut logical_operators, mut left_of_comparison) = (0, None);
         loop {
             let start = self.cursor;
             if !self.read_term() {
@@ -289,8 +289,8 @@ impl<'a> Rewriter<'a> {
                     left_of_comparison = may_be_string.then_some(start..self.cursor)
                 }
                 b"and" | b"or" => {
-                    jumps += 1;
-                    self.cost.compiling += jumps;
+                    logical_operators += 1;
+                    self.cost.compiling += logical_operators;
                 }
                 b"==" | b"~=" => {}
                 _ => return,
@@ -403,7 +403,7 @@ impl<'a> Rewriter<'a> {
         loop {
             let (token, start) = (self.peek(), self.cursor + 1);
             self.cursor = start;
-            let first = self.peek();
+            let following = self.peek();
             match token {
                 b"." | b":" => self.cursor += 1,
                 b"[" => self.read_index(),
@@ -411,21 +411,24 @@ impl<'a> Rewriter<'a> {
                 _ if is_string(token) => {}
                 _ => return self.cursor -= 1,
             }
-            if let Some(path) = path.as_ref().filter(|_| self.samples_tables && first == GUARD) {
+            if let Some(path) = path.as_ref().filter(|_| self.samples_tables && following == GUARD)
+            {
                 // The cursor is just past the `)]` of `[key(k)]`.
                 self.key_guard_arguments.push((self.cursor - 2, format!(",{}", path.join(","))));
             }
-            let step = match token {
-                b"." => Some(format!("'{}'", text(first))),
-                b"[" if self.cursor == start + 2 && (is_name(first) || is_number(first)) => {
-                    Some(text(first))
+            let path_part = match token {
+                b"." => Some(format!("'{}'", text(following))),
+                b"[" if self.cursor == start + 2
+                    && (is_name(following) || is_number(following)) =>
+                {
+                    Some(text(following))
                 }
                 _ => None,
             };
             path = path
                 .filter(|path| path.len() < PATH_MAX)
-                .zip(step)
-                .map(|(path, step)| [path, vec![step]].concat());
+                .zip(path_part)
+                .map(|(path, path_part)| [path, vec![path_part]].concat());
         }
     }
 

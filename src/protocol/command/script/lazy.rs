@@ -73,7 +73,7 @@ pub(super) fn try_create(
     }
     budget.charge(ELEMENT_WORK * elements.len() as u64)?;
     let (mut strings, mut work) = (Strings::default(), 0);
-    let collides = elements.iter().any(|element| {
+    let collides_too_much = elements.iter().any(|element| {
         if let Answer::Bulk(bytes) = element {
             let insertion = strings.add(bytes);
             if insertion.is_new {
@@ -83,8 +83,8 @@ pub(super) fn try_create(
         work > COLLISION_WORK_MAX
     });
     let (mut lists, bytes) = (budget.lazy.0.borrow_mut(), elements.iter().map(Answer::bytes).sum());
-    let held_bytes: usize = lists.iter().map(|list| list.bytes).sum();
-    if !collides || lists.len() == LISTS_MAX || held_bytes + bytes > MEMORY_BYTES_MAX {
+    let lazy_bytes: usize = lists.iter().map(|list| list.bytes).sum();
+    if !collides_too_much || lists.len() == LISTS_MAX || lazy_bytes + bytes > MEMORY_BYTES_MAX {
         return Ok(None);
     }
     let table = lua.create_table()?;

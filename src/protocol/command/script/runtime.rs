@@ -76,7 +76,7 @@ struct Runtime {
     /// references for such values, and the arguments of the commands that a script calls need them too.
     compiled: BTreeMap<String, (RegistryKey, Cost)>,
     /// The interpreter's heap size after its last garbage collection.
-    live_bytes: usize,
+    heap_bytes_after_gc: usize,
 }
 
 /// How a run ended.
@@ -108,21 +108,21 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
         let reused = &mut reused[sandbox_version];
         let mut runtime =
             reused.take().map_or_else(|| Runtime::new(pass, samples_tables), Ok).ok()?;
-        let (is_trial, spent) = (true, 0);
-        let script_result = runtime.run(cx, invocation, is_trial, spent);
+        let (is_trial, earlier_work) = (true, 0);
+        let script_result = runtime.run(cx, invocation, is_trial, earlier_work);
         *reused = runtime.recycle();
         Some(script_result)
             .filter(|script_result| !matches!(script_result, ScriptResult::Aborted(_)))
     });
     // The work of the second run. If a third run follows, it is charged for that work too.
-    let mut spent = 0;
+    let mut earlier_work = 0;
     let mut run_fresh = |pass| {
         cx.roll_back(&savepoint);
         cx.context = context;
         let mut fresh = Runtime::new(pass, samples_tables).ok()?;
         let is_trial = false;
-        let script_result = fresh.run(cx, invocation, is_trial, spent);
-        spent = fresh.budget.work();
+        let script_result = fresh.run(cx, invocation, is_trial, earlier_work);
+        earlier_work = fresh.budget.work();
         Some(script_result)
     };
     if script_result.is_none() {
@@ -156,9 +156,9 @@ pub(super) fn measure(
     invocation: &Invocation<'_>,
 ) -> Option<(Answer, usize, u64)> {
     // Run as at wire level 22, so that the fingerprints of different releases are comparable.
-    let (samples_tables, is_trial, spent) = (false, false, 0);
+    let (samples_tables, is_trial, earlier_work) = (false, false, 0);
     let mut runtime = Runtime::new(Pass::Estimated, samples_tables).ok()?;
-    let ScriptResult::Answered(answer) = runtime.run(cx, invocation, is_trial, spent) else {
+    let ScriptResult::Answered(answer) = runtime.run(cx, invocation, is_trial, earlier_work) else {
         return None;
     };
     Some((answer, runtime.lua.used_memory(), runtime.budget.work()))
@@ -299,7 +299,7 @@ impl Runtime {
             lua.set_named_registry_value(strings::REPLACE, native.get::<Function>("replace")?)?;
             reset = native.get("reset")?;
         }
-        let live_bytes = lua.used_memory();
+        let heap_bytes_after_gc = lua.used_memory();
         Ok(Self {
             lua,
             budget,
@@ -309,7 +309,7 @@ impl Runtime {
             launch,
             reset,
             compiled: BTreeMap::new(),
-            live_bytes,
+            heap_bytes_after_gc,
         })
     }
 
@@ -429,7 +429,7 @@ impl Runtime {
         cx: &mut Execution<'_>,
         invocation: &Invocation<'_>,
         is_trial: bool,
-        spent: u64,
+        earlier_work: u64,
     ) -> ScriptResult {
         let longest_argument = invocation
             .keys
@@ -442,7 +442,7 @@ impl Runtime {
         self.error_line.set(None);
         let result = self
             .budget
-            .charge(spent)
+            .charge(earlier_work)
             .and_then(|()| self.call_script(cx, invocation, is_trial, longest_argument));
         self.lua.remove_hook();
         // Zero lifts the limit.
@@ -549,13 +549,15 @@ impl Runtime {
         if self.budget.aborted().is_some() {
             return None;
         }
-        if self.lua.used_memory() > self.live_bytes + GARBAGE_BYTES_MIN.max(self.live_bytes / 2) {
+        if self.lua.used_memory()
+            > self.heap_bytes_after_gc + GARBAGE_BYTES_MIN.max(self.heap_bytes_after_gc / 2)
+        {
             self.lua.gc_collect().ok()?;
             self.lua.gc_stop();
-            self.live_bytes = self.lua.used_memory();
+            self.heap_bytes_after_gc = self.lua.used_memory();
         }
         // What survives a garbage collection includes the cache of compiled scripts. Start over once that leaves too
         // little room for trials.
-        (self.live_bytes < REUSED_BYTES_MAX / 2).then_some(self)
+        (self.heap_bytes_after_gc < REUSED_BYTES_MAX / 2).then_some(self)
     }
 }
