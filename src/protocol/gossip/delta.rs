@@ -69,7 +69,7 @@ pub const EXCHANGES_MAX: usize = 8;
 /// An exchange is aborted once more than this many replacements for overwritten cells are queued.
 ///
 /// This happens when a bulk transfer is much slower than the write rate. The next exchange has less to send.
-const REPLACING_MAX: usize = 1 << 20;
+const REPLACEMENTS_MAX: usize = 1 << 20;
 
 /// The maximum number of gaps between received chunks. Reordering cannot cause this many, because only
 /// [`CREDIT_CHUNKS`] chunks and their duplicates are in flight.
@@ -104,7 +104,7 @@ pub(crate) struct Outgoing {
     /// The dots that the receiver lacks and that are not sent yet, as inclusive (origin, first, last) ranges.
     ranges: VecDeque<(Origin, u64, u64)>,
     /// The dots of the cells that have overwritten unsent cells. They are sent after `ranges`.
-    replacing: BTreeSet<Dot>,
+    replacements: BTreeSet<Dot>,
     /// The stamp of the write for which `next_dot` has last added all stored cells to `replacements`, so that they go
     /// into one chunk.
     queued_whole_write: Option<Stamp>,
@@ -391,7 +391,7 @@ impl Outgoing {
             digest_hash: DigestHash::of(theirs),
             captured: Some(ours),
             ranges,
-            replacing: BTreeSet::new(),
+            replacements: BTreeSet::new(),
             queued_whole_write: None,
             next_number: 0,
             // Only one chunk at first, because the receiver may decline the rest.
@@ -417,18 +417,18 @@ impl Outgoing {
     pub(crate) fn on_displaced(&mut self, displaced: &[Dot], new_dots: &RangeInclusive<Dot>) {
         let mut was_unsent = false;
         for dot in displaced {
-            was_unsent |= self.is_in_unsent_range(*dot) | self.replacing.remove(dot);
+            was_unsent |= self.is_in_unsent_range(*dot) | self.replacements.remove(dot);
         }
         if was_unsent {
             let origin = new_dots.start().origin;
             let seqs = new_dots.start().seq..=new_dots.end().seq;
-            self.replacing.extend(seqs.map(|seq| Dot { origin, seq }));
-            self.is_overrun |= self.replacing.len() > REPLACING_MAX;
+            self.replacements.extend(seqs.map(|seq| Dot { origin, seq }));
+            self.is_overrun |= self.replacements.len() > REPLACEMENTS_MAX;
         }
     }
 
     fn has_unsent(&self, dots: &[Dot]) -> bool {
-        dots.iter().any(|dot| self.is_in_unsent_range(*dot) || self.replacing.contains(dot))
+        dots.iter().any(|dot| self.is_in_unsent_range(*dot) || self.replacements.contains(dot))
     }
 
     /// Whether `dot` is in one of the unsent ranges.
@@ -449,7 +449,7 @@ impl Outgoing {
         self.deadline = deadline;
     }
 
-    /// Whether the exchange cannot finish, because more than `REPLACING_MAX` replacements were queued.
+    /// Whether the exchange cannot finish, because more than `REPLACEMENTS_MAX` replacements were queued.
     pub(crate) fn is_overrun(&self) -> bool {
         self.is_overrun
     }
@@ -467,7 +467,7 @@ impl Outgoing {
             // The sums into which a fold has merged counts all have one stamp. They are not one write, so a chunk may
             // end between them. Such a cell is recognized by its origin: the replica has folded (`floor` is above 0),
             // and its vector no longer lists that origin.
-            let is_folded = || {
+            let is_folded_cell = || {
                 self.captured.as_ref().is_some_and(|captured| {
                     captured.vector.origin(dot.origin).is_none()
                         && captured.vector.floor() > 0
@@ -476,7 +476,7 @@ impl Outgoing {
             };
             let starts_new_write = || writes.last().map(|write| write.stamp) != store.stamp(dot);
             // A full chunk ends only between two writes.
-            if bytes >= bytes_max && (is_folded() || starts_new_write()) {
+            if bytes >= bytes_max && (is_folded_cell() || starts_new_write()) {
                 break;
             }
             let Some((stamp, cell)) = store.cell(dot) else { break };
@@ -531,9 +531,9 @@ impl Outgoing {
                 }
             }
         }
-        while let Some(dot) = self.replacing.first().copied() {
+        while let Some(dot) = self.replacements.first().copied() {
             let Some(stamp) = store.stamp(dot) else {
-                self.replacing.remove(&dot);
+                self.replacements.remove(&dot);
                 continue;
             };
             if self.queued_whole_write == Some(stamp) {
@@ -542,7 +542,7 @@ impl Outgoing {
             // Other cells of the same write may have arrived separately and not be queued. Queue them too, so that the
             // surviving cells of a write arrive together.
             self.queued_whole_write = Some(stamp);
-            self.replacing.extend(store.dots_of(stamp, dot));
+            self.replacements.extend(store.dots_of(stamp, dot));
         }
         None
     }
@@ -552,7 +552,7 @@ impl Outgoing {
         match self.ranges.front_mut() {
             Some((_, first, last)) if *last > dot.seq => *first = dot.seq + 1,
             Some(_) => drop(self.ranges.pop_front()),
-            None => drop(self.replacing.remove(&dot)),
+            None => drop(self.replacements.remove(&dot)),
         }
     }
 }
@@ -577,7 +577,7 @@ fn append_cell(writes: &mut Vec<Write>, stamp: Stamp, dot: Dot, cell: CellWrite)
 impl Outgoing {
     /// Breaks rule 3 of the module docs, so that a test can show that the rule is needed.
     pub(crate) fn forget_replacing(&mut self) {
-        self.replacing.clear();
+        self.replacements.clear();
     }
 }
 

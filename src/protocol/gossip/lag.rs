@@ -26,7 +26,7 @@ const FAR_BEHIND_DOTS: u64 = 1_000;
 
 /// For a small replica, `FAR_BEHIND_DOTS` is too lax a test of whether its copy is nearly complete. So `far_ahead` also
 /// reports a peer while this node lacks more than one dot of the target for every this many dots that it has.
-const HELD_PER_MISSING: u64 = 10;
+const STORED_DOTS_PER_MISSING: u64 = 10;
 
 /// How long after its first link a node counts as returning: long enough to meet the other members.
 const RETURN_WINDOW: Duration = Duration::from_secs(5);
@@ -103,7 +103,7 @@ impl Lag {
     /// Returns the peers, linked or not, with which this node has begun a catch-up and of whose target it still lacks
     /// many dots.
     fn far_ahead(&self, ours: &VersionVector) -> impl Iterator<Item = NodeId> {
-        let threshold = FAR_BEHIND_DOTS.min(ours.dots() / HELD_PER_MISSING + 1);
+        let threshold = FAR_BEHIND_DOTS.min(ours.dots() / STORED_DOTS_PER_MISSING + 1);
         let ahead = self
             .unreached_targets
             .iter()

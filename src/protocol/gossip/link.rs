@@ -62,42 +62,43 @@ impl Gossip {
         clearance: Clearance,
         is_later_incarnation: bool,
     ) -> Option<HandshakeEffect> {
-        let awaits_full_copy = self.awaits_full_copy(state, peer);
+        let we_await_full_copy = self.awaits_full_copy(state, peer);
         let link = self.peers.live_mut(peer)?;
         (link.clearance, link.awaits_full_copy, link.start) =
             (clearance, handshake.filling, handshake.start);
         // A changed floor shows that the peer has applied a fold. It has then aborted the deltas that it was sending,
         // so this node drops its side of them below.
         let their_vector = &handshake.digest.0;
-        let has_folded = link.floor != their_vector.floor();
+        let has_peer_folded = link.floor != their_vector.floor();
         (link.floor, link.is_stale) = (their_vector.floor(), false);
         let (was_accepting, was_sending) = (link.accepts_writes, link.sends_writes);
         let was_withholding = std::mem::replace(&mut link.withholds, !handshake.shares_writes());
         let has_resumed_sending = was_withholding && handshake.shares_writes();
-        let cleared = clearance == Clearance::Active;
-        let knows_us = handshake.clearance_of(state.config().origin) == Some(Clearance::Active);
-        link.accepts_writes = cleared && !handshake.filling;
+        let is_peer_cleared = clearance == Clearance::Active;
+        let has_cleared_us =
+            handshake.clearance_of(state.config().origin) == Some(Clearance::Active);
+        link.accepts_writes = is_peer_cleared && !handshake.filling;
         // A damaged replica lacks `Duty::Vouch`: part of its journal is lost, so its vector may list writes that it no
         // longer has, and it must send no data. A replica with late writes sends none either.
         let may_send = state.may(Duty::Vouch) && state.store().late().is_none();
-        link.sends_writes = cleared && !awaits_full_copy && may_send && knows_us;
+        link.sends_writes = is_peer_cleared && !we_await_full_copy && may_send && has_cleared_us;
         let (accepts_writes, sends_writes) = (link.accepts_writes, link.sends_writes);
         if accepts_writes && sends_writes || is_later_incarnation {
             link.handshake_requests = 0;
         }
         let must_send_clearance =
-            link.sent_clearance != Some((origin, clearance, awaits_full_copy));
+            link.sent_clearance != Some((origin, clearance, we_await_full_copy));
         let has_changed = (was_accepting, was_sending) != (accepts_writes, sends_writes);
         // Remember the peer's vector as the incoming direction opens. Every later delta from the peer is built from a
         // state at least this recent.
         if accepts_writes && !was_accepting && state.store().tombstones() > 0 {
             link.held.clone_from(their_vector);
         }
-        if has_changed || has_folded {
+        if has_changed || has_peer_folded {
             self.pushes.reroute();
-            self.exchanges.drop_directions(peer, !accepts_writes || has_folded, !sends_writes);
+            self.exchanges.drop_directions(peer, !accepts_writes || has_peer_folded, !sends_writes);
         }
-        if !knows_us {
+        if !has_cleared_us {
             // The peer has closed its side of the link, and will not finish the deltas that it was sending.
             let (drops_incoming, drops_outgoing) = (true, false);
             self.exchanges.drop_directions(peer, drops_incoming, drops_outgoing);
@@ -164,8 +165,8 @@ impl Gossip {
             self.lag.reconnect(now);
         }
         // Without a roster, peers need no handshake.
-        let is_cleared = !state.config().roster;
-        let is_new = self.peers.up(peer, round_trip, is_cleared);
+        let is_open_at_once = !state.config().roster;
+        let is_new = self.peers.up(peer, round_trip, is_open_at_once);
         self.peers.last_up = self.peers.last_up.max(is_new.then_some(now));
         self.peers.update_slack(now);
         self.pushes.reroute();
@@ -285,9 +286,9 @@ impl Gossip {
         origin: Option<Origin>,
         requests_reply: bool,
     ) -> Option<Clearance> {
-        let awaits_full_copy = self.awaits_full_copy(state, peer);
+        let we_await_full_copy = self.awaits_full_copy(state, peer);
         let link = self.peers.live_mut(peer)?;
-        link.sent_clearance = origin.map(|origin| (origin, link.clearance, awaits_full_copy));
+        link.sent_clearance = origin.map(|origin| (origin, link.clearance, we_await_full_copy));
         if requests_reply {
             (link.handshake_requested_at, link.handshake_requests) =
                 (Some(now), link.handshake_requests.saturating_add(1));

@@ -107,7 +107,7 @@ pub(crate) struct Peers {
     /// The peers of the current group (see `SHUFFLE_GROUP_MAX`) that have yet to get their round, and that group's
     /// index.
     permutation: Vec<NodeId>,
-    shuffle_group: Option<usize>,
+    group_index: Option<usize>,
     /// The extra time that timeouts get on slow links.
     pub(crate) slack: Slack,
     /// When the newest link came up.
@@ -126,12 +126,12 @@ pub(crate) struct Leg {
 
 impl Peer {
     /// Creates a peer's state. With `skips_handshake`, the link carries writes in both directions from the start.
-    fn new(round_trip: Duration, is_cleared: bool) -> Self {
+    fn new(round_trip: Duration, skips_handshake: bool) -> Self {
         Self {
             has_had_round: false,
             round_trip,
-            accepts_writes: is_cleared,
-            sends_writes: is_cleared,
+            accepts_writes: skips_handshake,
+            sends_writes: skips_handshake,
             knows_as: None,
             awaits_full_copy: false,
             withholds: false,
@@ -167,7 +167,7 @@ impl Peers {
 
     /// Adds a peer, or records its latest round trip. Returns whether the peer is new. With `skips_handshake`, a new
     /// link carries writes in both directions from the start.
-    pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, is_cleared: bool) -> bool {
+    pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, skips_handshake: bool) -> bool {
         *self.round_trips.entry(round_trip).or_default() += 1;
         if let Some(link) = self.live_mut(peer) {
             let former = std::mem::replace(&mut link.round_trip, round_trip);
@@ -177,7 +177,7 @@ impl Peers {
         if let Err(index) = self.ids.binary_search(&peer) {
             Arc::make_mut(&mut self.ids).insert(index, peer);
         }
-        self.links.insert(peer, Some(Peer::new(round_trip, is_cleared)));
+        self.links.insert(peer, Some(Peer::new(round_trip, skips_handshake)));
         true
     }
 
@@ -307,12 +307,12 @@ impl Peers {
     /// starting at index i. A node begins with a random group.
     fn shuffle_next_group(&mut self, rng: &mut fastrand::Rng) {
         let groups = self.ids.len().div_ceil(SHUFFLE_GROUP_MAX);
-        let shuffle_group = match self.shuffle_group {
+        let group_index = match self.group_index {
             None if groups > 1 => rng.usize(..groups),
             last => last.map_or(0, |it| (it + 1) % groups),
         };
-        self.shuffle_group = Some(shuffle_group);
-        self.permutation = self.ids.iter().skip(shuffle_group).step_by(groups).copied().collect();
+        self.group_index = Some(group_index);
+        self.permutation = self.ids.iter().skip(group_index).step_by(groups).copied().collect();
         rng.shuffle(&mut self.permutation);
     }
 

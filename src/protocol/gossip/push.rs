@@ -43,11 +43,11 @@ const PAUSE_PER_PEER: Duration = Duration::from_micros(250);
 const PAUSE_PEERS_MAX: usize = 16;
 
 /// How many bytes of pushes are held back at most. They are then sent in messages of about [`PUSH_BYTES_MAX`].
-const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
+const HELD_BACK_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
 /// The shard's caller should send the held-back pushes when the pause ends. If it has not done so after this further
 /// time, the shard's own timer sends them.
-const HELD_TIMEOUT: Duration = Duration::from_millis(10);
+const HELD_BACK_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// How often the links' queues are checked for pushes of overwritten values, and how long the checks continue after a
 /// large push even if they find nothing queued. The shard's caller may encode and queue that push later, on another
@@ -73,7 +73,7 @@ pub(crate) struct Pushes {
     relay_batch_bytes: usize,
     relay_deadline: Option<Time>,
     /// Pushes that are held back because they followed the previous ones too soon.
-    held: Vec<Send>,
+    held_back: Vec<Send>,
     /// When the current pause ends.
     pause_until: Time,
     /// Set while large pushes may be queued.
@@ -90,9 +90,10 @@ impl Pushes {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let held_timeout = (!self.held.is_empty()).then(|| self.pause_until + HELD_TIMEOUT);
+        let held_back_timeout =
+            (!self.held_back.is_empty()).then(|| self.pause_until + HELD_BACK_TIMEOUT);
         let check_at = self.withdrawal_check.map(|check| check.due_at);
-        self.relay_deadline.into_iter().chain(held_timeout).chain(check_at).min()
+        self.relay_deadline.into_iter().chain(held_back_timeout).chain(check_at).min()
     }
 
     /// Withdraws overwritten pushes if a check is due, and schedules another check while pushes may still be queued.
@@ -110,8 +111,8 @@ impl Pushes {
     /// Moves held-back pushes into `output`, so that later writes can be batched with them.
     #[inline]
     pub(crate) fn restore_held(&mut self, output: &mut Output) {
-        if !self.held.is_empty() {
-            output.send.splice(..0, self.held.drain(..));
+        if !self.held_back.is_empty() {
+            output.send.splice(..0, self.held_back.drain(..));
         }
     }
 
@@ -127,12 +128,12 @@ impl Pushes {
         // With `comes_back`, the shard's caller promises to call `Shard::finish` again when the pause ends. Without
         // that promise nothing is held back.
         let may_wait = std::mem::take(&mut output.comes_back) && now < self.pause_until;
-        if may_wait && bytes < HELD_BYTES_MAX && output.send.iter().all(is_push) {
-            self.held.append(&mut output.send);
+        if may_wait && bytes < HELD_BACK_BYTES_MAX && output.send.iter().all(is_push) {
+            self.held_back.append(&mut output.send);
         } else if output.send.iter().any(is_push) {
-            let peers: usize =
+            let receiver_count: usize =
                 output.send.iter().filter(|it| is_push(it)).map(|it| it.to.len()).sum();
-            let pause = PAUSE_PER_PEER * peers.min(PAUSE_PEERS_MAX) as u32;
+            let pause = PAUSE_PER_PEER * receiver_count.min(PAUSE_PEERS_MAX) as u32;
             // The new pause counts from the end of the previous one, not from now. After a quiet time it is therefore
             // over already, and a second push may follow this one at once. Only the third has to wait.
             self.pause_until = (self.pause_until.min(now) + pause).max(now);
@@ -201,7 +202,7 @@ impl Gossip {
 
     /// Returns when the held-back pushes are due, if there are any.
     pub(crate) fn pushes_due_at(&self) -> Option<Time> {
-        (!self.pushes.held.is_empty()).then_some(self.pushes.pause_until)
+        (!self.pushes.held_back.is_empty()).then_some(self.pushes.pause_until)
     }
 
     /// Makes this node push its internal writes even if `Config::eager` is off.
@@ -228,12 +229,13 @@ impl Gossip {
         }
         if let Some(bytes) = self.bytes_to_stripe(write) {
             let receivers: Arc<[_]> = self.peers.receivers().collect();
-            let striped = state.transfers().forwarders(now, &receivers, bytes).len();
+            let striped_count = state.transfers().forwarders(now, &receivers, bytes).len();
             // Compare how many copies of the value this node has to send. With stripes it sends one copy for all
             // `striped_count` receivers together, and one for each other receiver. Through the hubs it sends one copy
             // per hub. Bypass the hubs unless they need fewer copies.
-            if striped > 0
-                && receivers.len() - striped < Peers::hubs(receivers.len(), state.config().fanout)
+            if striped_count > 0
+                && receivers.len() - striped_count
+                    < Peers::hubs(receivers.len(), state.config().fanout)
             {
                 return self.push_to(state, &receivers, write, output);
             }
@@ -379,6 +381,6 @@ mod tests {
         (0..2).for_each(|_| drop(add(&mut shard, after(0), "a")));
         let name = |number: usize| format!("{number:010000}");
         let sent = (1..100).find(|it| !add(&mut shard, after(100), &name(*it)).0.is_empty());
-        assert_eq!(sent, Some(HELD_BYTES_MAX / 10_000 + 1));
+        assert_eq!(sent, Some(HELD_BACK_BYTES_MAX / 10_000 + 1));
     }
 }

@@ -17,7 +17,7 @@ use crate::protocol::wire::outcome::Token;
 
 /// The maximum number of pending queries in each direction. Beyond it the oldest query is dropped, and its requester
 /// retries.
-const OPEN_MAX: usize = 4_096;
+const PENDING_QUERIES_MAX: usize = 4_096;
 
 /// How long a node remembers a query about a write that it lacks.
 pub(crate) const QUERY_LIFETIME: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ pub(crate) struct DotQueries {
     /// The queries that this node has sent, oldest first.
     sent: VecDeque<(NodeId, RoundId, DotRequester)>,
     /// The queries that this node has answered with no, each with the time of that answer.
-    denied: VecDeque<(NodeId, RoundId, Dot, Time)>,
+    answered_no: VecDeque<(NodeId, RoundId, Dot, Time)>,
 }
 
 impl DotQueries {
@@ -65,18 +65,19 @@ impl DotQueries {
         let lacking = dot.filter(|dot| !state.holds(*dot));
         send_answer(state, peer, round, lacking.is_none(), output);
         if let Some(dot) = lacking {
-            push_bounded(&mut self.denied, (peer, round, dot, state.now()));
+            push_bounded(&mut self.answered_no, (peer, round, dot, state.now()));
         }
     }
 
     /// Sends the second answers for the writes that have arrived, and forgets expired queries.
     pub(crate) fn confirm_arrivals(&mut self, state: &Replicated, output: &mut Output) {
-        self.denied.retain(|&(peer, round, dot, since)| {
-            let (is_open, holds) = (state.now().since(since) < QUERY_LIFETIME, state.holds(dot));
-            if is_open && holds {
+        self.answered_no.retain(|&(peer, round, dot, since)| {
+            let (is_unexpired, holds) =
+                (state.now().since(since) < QUERY_LIFETIME, state.holds(dot));
+            if is_unexpired && holds {
                 send_answer(state, peer, round, true, output);
             }
-            is_open && !holds
+            is_unexpired && !holds
         });
     }
 
@@ -99,12 +100,12 @@ impl DotQueries {
     /// Drops the queries to and from a peer.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.sent.retain(|(to, ..)| *to != peer);
-        self.denied.retain(|(from, ..)| *from != peer);
+        self.answered_no.retain(|(from, ..)| *from != peer);
     }
 }
 
 fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
-    if queue.len() == OPEN_MAX {
+    if queue.len() == PENDING_QUERIES_MAX {
         queue.pop_front();
     }
     queue.push_back(item);

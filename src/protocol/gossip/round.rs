@@ -75,7 +75,7 @@ pub(crate) struct CompletedDelta {
     incoming: Incoming,
     /// Whether the delta had several chunks. This node has then opened a stream for its `Credit` messages, and must
     /// close it.
-    has_stream: bool,
+    has_credit_stream: bool,
 }
 
 /// Counts the cells and bytes in a chunk's writes.
@@ -86,7 +86,7 @@ pub(crate) fn load_of(writes: &[Write]) -> Load {
 
 /// Whether this node is already receiving the large values of a delta or of log entries. A new delta would probably
 /// send the same writes again.
-fn would_duplicate(state: &Replicated, now: Time) -> bool {
+fn is_receiving_large_writes(state: &Replicated, now: Time) -> bool {
     state.transfers().is_receiving(&[Kind::Delta, Kind::Log], now)
 }
 
@@ -134,7 +134,7 @@ impl Gossip {
     /// arriving, from the log or in a large delta. The peer is then *postponed*: this node opens a round with it
     /// afterwards.
     fn may_request(&mut self, state: &Replicated, peer: NodeId, now: Time) -> bool {
-        self.exchanges.is_paused |= would_duplicate(state, now);
+        self.exchanges.is_paused |= is_receiving_large_writes(state, now);
         self.exchanges.may_request(peer, now)
     }
 
@@ -197,7 +197,7 @@ impl Gossip {
     /// this node has gained since.
     pub(crate) fn lag_max(&self, state: &Replicated, peer: NodeId) -> u64 {
         let link = self.peers.live(peer);
-        let lacked = link.and_then(|it| it.lacked).map_or(0, |(writes, _)| writes);
+        let lacked = link.and_then(|it| it.lacked).map_or(0, |(dots, _)| dots);
         // A fold removes dots from our vector. Its count can then fall below `shared_dots`, although the peer has
         // received nothing. So report at least `lacked`.
         state.vector().dots().saturating_sub(link.map_or(0, |it| it.shared_dots)).max(lacked)
@@ -399,7 +399,7 @@ impl Gossip {
 
     /// Ends a pause, and opens rounds with the peers that were postponed during it.
     pub(crate) fn resume_deltas(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
-        if self.exchanges.is_paused && !would_duplicate(state, now) {
+        if self.exchanges.is_paused && !is_receiving_large_writes(state, now) {
             self.exchanges.is_paused = false;
             self.open_postponed_rounds(state, now, output);
         }
@@ -469,7 +469,7 @@ impl Gossip {
             return None;
         };
         let (_, incoming) = self.exchanges.incoming.remove(index);
-        Some((captured, CompletedDelta { peer, incoming, has_stream: number > 0 }))
+        Some((captured, CompletedDelta { peer, incoming, has_credit_stream: number > 0 }))
     }
 
     /// Records the dots of a chunk's writes that this replica did not merge. A voter that follows the log refuses the
@@ -535,7 +535,7 @@ impl Gossip {
         delta: CompletedDelta,
         output: &mut Output,
     ) {
-        let CompletedDelta { peer, incoming, has_stream } = delta;
+        let CompletedDelta { peer, incoming, has_credit_stream } = delta;
         let round = incoming.round;
         state.counters_mut().deltas_filled += 1;
         output.events.push(Event::Filled { peer, round, writes: incoming.writes });
@@ -543,7 +543,7 @@ impl Gossip {
         if incoming.is_multi_chunk() {
             self.open_postponed_rounds(state, now, output);
         }
-        if has_stream {
+        if has_credit_stream {
             let lane = Lane::Exchange { round, last: true };
             state.sender().send(peer, lane, Message::Credit { round }, output);
         }

@@ -31,18 +31,18 @@ const CANDIDATES_MAX: usize = 4;
 
 /// If padding from the source arrives this many times faster than its data, the bottleneck is a processor or disk and
 /// not the link. The sync then keeps its source.
-const SPARE_RATE_MAX: f32 = 3.0;
+const PADDING_TO_DATA_RATIO_MAX: f32 = 3.0;
 
 /// Monitors a full sync that is expected or in progress.
 #[derive(Debug, Default)]
 pub(super) struct SyncMonitor {
     /// How many dots each peer had at its handshake, as a measure of how much data it has.
-    holders: BTreeMap<NodeId, u64>,
+    dots_by_peer: BTreeMap<NodeId, u64>,
     /// When the sync is next checked.
     pub(super) review_at: Time,
     /// When the monitoring ends, if no sync is running then.
     expires_at: Time,
-    has_moved: bool,
+    has_switched: bool,
 }
 
 impl Gossip {
@@ -56,7 +56,7 @@ impl Gossip {
         // Measuring links needs the node's `Transfers`. `is_attached` says whether this shard uses them.
         if self.sync_monitor.is_some() || state.transfers().is_attached() && lacks_all() {
             let monitor = self.sync_monitor.get_or_insert_default();
-            monitor.holders.insert(peer, dots);
+            monitor.dots_by_peer.insert(peer, dots);
             (monitor.review_at, monitor.expires_at) =
                 (state.now() + REVIEW_INTERVAL, state.now() + IDLE_TIME);
         }
@@ -78,22 +78,22 @@ impl Gossip {
         };
         monitor.expires_at = now + IDLE_TIME;
         let (source_rate, source_dots) =
-            (state.transfers().incoming_rate(source), *monitor.holders.get(&source)?);
+            (state.transfers().incoming_rate(source), *monitor.dots_by_peer.get(&source)?);
         // `self.source` is set while this replica fetches a full copy to join with its own data. Only a resyncing
         // replica may then switch to another peer.
         let is_source_fixed = self.source.is_some() && !state.integrity().is_resyncing();
         // Measuring is not worthwhile if the rest is hardly larger than the padding.
         let remaining_bytes_min =
             (REMAINING_SECONDS_MIN * source_rate).max(2.0 * PaddingBudget::SMALL.bytes as f32);
-        if monitor.has_moved || is_source_fixed || remaining_bytes < remaining_bytes_min {
+        if monitor.has_switched || is_source_fixed || remaining_bytes < remaining_bytes_min {
             return None;
         }
-        let nearest = monitor.other_holders(&self.peers, source, source_dots);
+        let nearest = monitor.candidates(&self.peers, source, source_dots);
         // `measure` returns a peer's rate if it is known. Otherwise it requests padding, and a later check gets the
         // result.
         let mut measure = |peer| state.transfers_mut().measure(now, peer, PaddingBudget::SMALL);
         // Whether a whole copy at `rate` takes under half as long as the rest at `current_rate`.
-        let is_worth_moving = |rate: f32, current_rate: f32| {
+        let is_worth_switching = |rate: f32, current_rate: f32| {
             rate * remaining_bytes > 2.0 * current_rate * total_bytes
         };
         let rates = nearest
@@ -102,15 +102,15 @@ impl Gossip {
             .filter_map(|(_, peer)| Some((measure(*peer)?, *peer)));
         let (rate, faster) = rates
             .max_by(|(one, _), (other, _)| one.total_cmp(other))
-            .filter(|(rate, _)| is_worth_moving(*rate, source_rate))?;
+            .filter(|(rate, _)| is_worth_switching(*rate, source_rate))?;
         // Measure the source too. If its padding arrives much faster than its data, the link is not the bottleneck, and
         // another peer would not help.
         let source_padding_rate = measure(source)?;
-        let is_link_the_bottleneck = source_padding_rate < SPARE_RATE_MAX * source_rate;
-        if !(is_link_the_bottleneck && is_worth_moving(rate, source_padding_rate)) {
+        let is_link_the_bottleneck = source_padding_rate < PADDING_TO_DATA_RATIO_MAX * source_rate;
+        if !(is_link_the_bottleneck && is_worth_switching(rate, source_padding_rate)) {
             return None;
         }
-        monitor.has_moved = true;
+        monitor.has_switched = true;
         self.abort_sync(state, now, source, output);
         Some(faster)
     }
@@ -138,14 +138,14 @@ impl Gossip {
 impl SyncMonitor {
     /// Returns the peers that could replace `source`, with their round trips, nearest first. Such a peer has at least
     /// 90% as many dots as `source`, this node accepts its writes, and it is not waiting for a full copy itself.
-    fn other_holders(
+    fn candidates(
         &self,
         peers: &Peers,
         source: NodeId,
         source_dots: u64,
     ) -> Vec<(Duration, NodeId)> {
         let holders = self
-            .holders
+            .dots_by_peer
             .iter()
             .filter(|(peer, dots)| **peer != source && **dots >= source_dots - source_dots / 10);
         let mut nearest = Vec::from_iter(holders.filter_map(|(peer, _)| {
