@@ -52,7 +52,7 @@ pub(crate) struct Backlog {
     /// The bytes that a fold would free by merging the cells of several origins.
     foldable: IncrementalSum<Slot>,
     /// How many members had a backlog at the last call of `step`.
-    members: usize,
+    member_count: usize,
     /// When a member last lost its backlog.
     last_dropped_at: Option<Time>,
 }
@@ -99,8 +99,9 @@ impl Backlog {
 
     /// Returns the node's backlog limit in bytes.
     pub(crate) fn size(&self, state: &Replicated) -> usize {
-        let share = state.config().memory_bytes_max.map_or(usize::MAX, |limit| limit / 10);
-        self.size.unwrap_or(share.min(SIZE_DEFAULT))
+        let tenth_of_memory =
+            state.config().memory_bytes_max.map_or(usize::MAX, |limit| limit / 10);
+        self.size.unwrap_or(tenth_of_memory.min(SIZE_DEFAULT))
     }
 
     /// Estimates how much memory this replica could free if all members were up.
@@ -125,7 +126,7 @@ impl Backlog {
         must_drop_all: bool,
     ) -> Vec<NodeId> {
         let (mut members, now) = (roster.backlogged(), state.now());
-        let previous_count = std::mem::replace(&mut self.members, members.len());
+        let previous_count = std::mem::replace(&mut self.member_count, members.len());
         if members.len() < previous_count {
             // A member's backlog has ended since the last call. What was kept for it is about to be freed, so the
             // measurements so far are too high. Start them again, and begin the pause.

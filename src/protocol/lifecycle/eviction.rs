@@ -21,7 +21,7 @@ use crate::protocol::store::usage::Candidate;
 pub(super) const TARGET_PERCENT: usize = 90;
 
 /// How many random slots are tried for each sampled key.
-const TRIES_MAX: usize = 16;
+const SLOT_TRIES_PER_SAMPLE: usize = 16;
 
 /// The most keys and key bytes in one delete, which then takes about a millisecond.
 pub(super) const BATCH_KEYS_MAX: usize = 1_024;
@@ -32,7 +32,7 @@ pub(super) const BATCH_BYTES_MAX: usize = 1 << 20;
 const RETRY_TIME: Duration = Duration::from_secs(1);
 
 /// How often deletes in flight are checked for a retry.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Redis' `maxmemory-policy`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -61,7 +61,7 @@ pub(crate) struct Eviction {
     policy: EvictionPolicy,
     /// The victims whose delete is in flight, and that have not changed since they were chosen. They count as freed.
     pending: BTreeMap<Key, Victim>,
-    next_retry: Option<Time>,
+    next_retry_check: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -114,7 +114,7 @@ impl Eviction {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.next_retry
+        self.next_retry_check
     }
 
     /// Returns the replica's memory usage, for the node's `budget`. `may_write` says whether the replica can delete
@@ -134,8 +134,8 @@ impl Eviction {
             return Usage { bytes, live_bytes: bytes, live_keys, candidates, ..Usage::default() };
         }
         let (wall, pending) = (state.wall(), self.pending.len());
-        let freed = self.pending.values().map(|victim| victim.bytes).sum();
-        let live_bytes = store.live_bytes(wall).saturating_sub(freed);
+        let pending_bytes = self.pending.values().map(|victim| victim.bytes).sum();
+        let live_bytes = store.live_bytes(wall).saturating_sub(pending_bytes);
         // `keys_shown` counts the visible keys, and `keys_ending` those of them that have a TTL.
         let live_keys = store.keys_shown(wall);
         let candidates = if is_volatile { store.keys_ending(wall) } else { live_keys };
@@ -168,17 +168,17 @@ impl Eviction {
             let (bytes, version) = (store.bytes_at(key, wall), store.reader().version(key, wall));
             self.pending.insert(key.clone(), Victim { bytes, version, proposed_at: now });
         }
-        self.next_retry.get_or_insert(now + RETRY_PAUSE);
+        self.next_retry_check.get_or_insert(now + RETRY_CHECK_INTERVAL);
     }
 
     /// Forgets the victims that were deleted or written again.
     #[inline]
     pub(crate) fn forget_changed(&mut self, state: &Replicated) {
-        // `next_retry` is set whenever there are victims.
-        if self.next_retry.is_some() {
+        // `next_retry_check` is set whenever there are victims.
+        if self.next_retry_check.is_some() {
             let (reader, wall) = (state.store().reader(), state.wall());
             self.pending.retain(|key, victim| reader.version(key, wall) == victim.version);
-            self.next_retry = self.next_retry.filter(|_| !self.pending.is_empty());
+            self.next_retry_check = self.next_retry_check.filter(|_| !self.pending.is_empty());
         }
     }
 
@@ -196,7 +196,7 @@ impl Eviction {
         {
             self.pending.clear();
         }
-        self.next_retry = Some(now + RETRY_PAUSE);
+        self.next_retry_check = Some(now + RETRY_CHECK_INTERVAL);
         self.forget_changed(state);
         let overdue = self
             .pending
@@ -229,7 +229,7 @@ impl Eviction {
         }
         let (slots, mut found) = (state.store().slots(), Vec::new());
         if let Some(count) = count {
-            let tried = (0..count * TRIES_MAX).map(|_| rng.usize(..slots));
+            let tried = (0..count * SLOT_TRIES_PER_SAMPLE).map(|_| rng.usize(..slots));
             found.extend(tried.filter_map(|slot| self.candidate(state, slot)).take(count));
         }
         // If few slots have a candidate, the random tries find fewer than `count`. Scan the store for the rest.

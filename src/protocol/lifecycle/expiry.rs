@@ -251,8 +251,8 @@ impl Expiry {
     /// `purgeable` time of any member (`expiry_watermark`). So an earlier `wall` is raised to that time. It is never
     /// raised beyond this node's clock, which may have been set back since the promise.
     pub(crate) fn evaluation_time(&self, state: &Replicated, wall: WallTime) -> WallTime {
-        let promised = self.own_claim.clock_floor.max(state.store().expiry_watermark());
-        wall.max(promised.min(state.wall()))
+        let promised_time = self.own_claim.clock_floor.max(state.store().expiry_watermark());
+        wall.max(promised_time.min(state.wall()))
     }
 
     /// Returns the earliest key that has been expired for the whole grace period.
@@ -293,7 +293,7 @@ impl Expiry {
 
     /// Whether this node published its claim in an earlier incarnation. Other members ignore such a claim, so it must
     /// be published again.
-    fn claim_is_stale(&self, state: &Replicated) -> bool {
+    fn claim_is_from_old_origin(&self, state: &Replicated) -> bool {
         self.claim_stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
     }
 
@@ -319,7 +319,7 @@ impl Expiry {
         });
         let wait = match &self.purge_cursor {
             Some(_) => Some(SLICE_PAUSE),
-            None if self.claim_is_stale(state) || self.claim_is_ahead(state) => {
+            None if self.claim_is_from_old_origin(state) || self.claim_is_ahead(state) => {
                 Some(state.config().interval)
             }
             None => until_cutoff.map(|wait| wait.max(state.config().interval)),
@@ -397,10 +397,10 @@ impl Expiry {
         if log.rewinds || claims.iter().any(|(_, stamp, _)| stamp.epoch != state.epoch()) {
             return None;
         }
-        let held = claims
+        let known_expired = claims
             .iter()
             .map(|(.., claim)| Purgeable { until: claim.clock_floor, dots: claim.held.clone() });
-        let mut purgeable = Purgeable::intersection(held)?;
+        let mut purgeable = Purgeable::intersection(known_expired)?;
         if let Some(voters) = &log.other_voters {
             purgeable.until = purgeable.until.min(log_time_bound(claims, log.wall, voters));
         }
@@ -435,7 +435,8 @@ impl Expiry {
         if self.claim_is_ahead(state) {
             // The clocks were set back, so the claim must be lowered instead (`retraction`).
             let claim = self.retract(state, gossip, claims, output);
-            return (claim != self.own_claim || self.claim_is_stale(state)).then_some(claim);
+            return (claim != self.own_claim || self.claim_is_from_old_origin(state))
+                .then_some(claim);
         }
         // Advance the claim's three parts in turn.
         let mut claim = self.own_claim.clone();
@@ -448,7 +449,7 @@ impl Expiry {
         let purgeable = claims.into_iter().flatten().map(|(.., claim)| claim.purgeable.clone());
         claim.agreed.merge(&Purgeable::intersection(purgeable).unwrap_or_default());
         let is_useful = self.advances_purge(state, &claim);
-        (is_useful || self.claim_is_stale(state)).then_some(claim)
+        (is_useful || self.claim_is_from_old_origin(state)).then_some(claim)
     }
 
     /// Whether `claim` and the published claim differ in which of their three parts include the earliest expired key. A
@@ -460,11 +461,11 @@ impl Expiry {
         self.first_expired(state).is_some_and(|(deadline, key)| {
             let has_all_cells = |dots: &VersionVector| state.store().is_within(&key, dots);
             let stages_reached = |claim: &ExpiryClaim, is_current: bool| {
-                let covers_key =
+                let includes_key =
                     |until: WallTime, dots| is_current && until >= deadline && has_all_cells(dots);
-                let purgeable = covers_key(claim.purgeable.until, &claim.purgeable.dots);
-                let agreed = covers_key(claim.agreed.until, &claim.agreed.dots);
-                (covers_key(claim.clock_floor, &claim.held), purgeable, agreed)
+                let purgeable = includes_key(claim.purgeable.until, &claim.purgeable.dots);
+                let agreed = includes_key(claim.agreed.until, &claim.agreed.dots);
+                (includes_key(claim.clock_floor, &claim.held), purgeable, agreed)
             };
             stages_reached(claim, true) != stages_reached(&self.own_claim, is_current)
         })
@@ -538,7 +539,7 @@ impl Expiry {
 
     /// Whether the store may still have keys that this node has declared purgeable. That rarely lasts more than a few
     /// seconds. This runs for every write, so it must be cheap.
-    fn keeps_purgeable_keys(&self, state: &Replicated) -> bool {
+    fn may_store_purgeable_keys(&self, state: &Replicated) -> bool {
         let until = self.own_claim.purgeable.until;
         until > WallTime(0)
             && state.store().first_deadline().is_some_and(|deadline| deadline <= until)
@@ -554,7 +555,7 @@ impl Expiry {
         key: &Key,
         output: &mut Output,
     ) {
-        if key.is_reserved() || !self.keeps_purgeable_keys(state) {
+        if key.is_reserved() || !self.may_store_purgeable_keys(state) {
             return;
         }
         let purgeable = &self.own_claim.purgeable;
@@ -613,7 +614,9 @@ impl Expiry {
     /// Whether this node needs the members to report their version vectors, from which it computes the stable dots
     /// (`stability`). It does while it has expired keys to purge, or a claim to republish or lower.
     pub(crate) fn awaits_reports(&self, state: &Replicated) -> bool {
-        self.has_expired_keys(state) || self.claim_is_stale(state) || self.claim_is_ahead(state)
+        self.has_expired_keys(state)
+            || self.claim_is_from_old_origin(state)
+            || self.claim_is_ahead(state)
     }
 
     /// Starts purging the keys that all members have agreed on, and returns the next claim to publish, if any.

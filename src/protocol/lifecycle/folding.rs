@@ -50,9 +50,9 @@ use crate::protocol::store::claim::CLAIMS_KEY;
 pub(crate) const FOLD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// During a fold, the leader checks this many times per `Folding::interval` whether the last step has become stable.
-const POLLS: u32 = 40;
+const POLLS_PER_INTERVAL: u32 = 40;
 /// While a fold is paused, the leader checks this many times per `Folding::interval` whether it can resume.
-const PAUSED_POLLS: u32 = 10;
+const PAUSED_POLLS_PER_INTERVAL: u32 = 10;
 
 /// A node without other members does its first fold only when this many origins are finished. Each start adds one.
 const ALONE_ORIGINS_MIN: usize = 8;
@@ -66,7 +66,7 @@ const MINORITY_ORIGINS_MIN: usize = 500;
 const RECORD_ORIGINS_MAX: usize = 64;
 
 /// How many keys `prune` visits in one wake-up, and the pause before the next.
-const PRUNED_MAX: usize = 1_024;
+const PRUNE_KEYS_MAX: usize = 1_024;
 const PRUNE_PAUSE: Duration = Duration::from_millis(4);
 
 /// The field of the announcement's cell, under `FOLD_KEY`.
@@ -87,7 +87,7 @@ pub(crate) struct Folding {
 #[derive(Debug)]
 struct Attempt {
     /// This node's origin, epoch and marker when the attempt began. The attempt is cancelled if any of them changes.
-    basis: (Origin, Epoch, Option<Dot>),
+    began_under: (Origin, Epoch, Option<Dot>),
     /// The origins to drop, with the dots that this node has of them.
     dropped: VersionVector,
     /// The dots that must be stable before the next step.
@@ -148,7 +148,8 @@ impl Folding {
     /// If it had to start over, a member that restarts often would prevent every fold.
     pub(crate) fn pause(&mut self, now: Time) {
         if self.attempt.is_some() {
-            self.next_check = self.interval.map(|interval| now + interval / PAUSED_POLLS);
+            self.next_check =
+                self.interval.map(|interval| now + interval / PAUSED_POLLS_PER_INTERVAL);
         }
     }
 
@@ -161,8 +162,8 @@ impl Folding {
         log_dependencies: &LogDependencies,
     ) -> bool {
         let marker = state.vector().marker();
-        let basis = (state.config().origin, state.epoch(), marker);
-        self.attempt.take_if(|attempt| attempt.basis != basis);
+        let began_under = (state.config().origin, state.epoch(), marker);
+        self.attempt.take_if(|attempt| attempt.began_under != began_under);
         if self.attempt.is_none() {
             let dropped = finished_origins(state, roster, log_dependencies);
             let is_alone = roster.actives().all(|(node, _)| node == state.config().node);
@@ -185,10 +186,11 @@ impl Folding {
             let is_due = must_repeat || !roster.recently_retired(state.vector().floor()).is_empty();
             let (awaited, stage) = (dropped.clone(), Stage::Picked);
             self.attempt = (dropped.len() >= origins_min || is_due && !is_minority)
-                .then_some(Attempt { basis, dropped, awaited, stage });
+                .then_some(Attempt { began_under, dropped, awaited, stage });
         }
         if self.attempt.is_some() {
-            self.next_check = self.interval.map(|interval| state.now() + interval / POLLS);
+            self.next_check =
+                self.interval.map(|interval| state.now() + interval / POLLS_PER_INTERVAL);
         }
         self.attempt.is_some()
     }
@@ -255,7 +257,7 @@ impl Folding {
     pub(crate) fn prune(&mut self, state: &mut Replicated, now: Time) {
         let Some((_, from)) = self.pruning.take_if(|(at, _)| *at <= now) else { return };
         let Some(fold) = state.fold().cloned() else { return };
-        let end = state.store().slots().min(from + PRUNED_MAX);
+        let end = state.store().slots().min(from + PRUNE_KEYS_MAX);
         state.store_mut().prune_seen(from..end, &fold);
         self.pruning = (end < state.store().slots()).then(|| (now + PRUNE_PAUSE, end));
     }
@@ -264,23 +266,24 @@ impl Folding {
 /// Whether applying `fold` here gives the same result as at its leader.
 pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
     let (held, parameters) = (state.vector(), &fold.parameters);
-    let holds_same_dots = |(origin, dots)| held.origin(origin) == Some(dots);
+    let has_same_dots = |(origin, dots)| held.origin(origin) == Some(dots);
     // This replica may have cells that the leader lacked when it wrote the record. Two kinds would give different sums
     // here. A write at or below the floor may supersede some of the counts to be merged. And a live cell whose field
     // names a dropped origin may itself be such a count; it can be an orphan that was applied again.
-    let interferes = |(stamp, cell): (Stamp, CellWrite)| {
+    let changes_merged_cells = |(stamp, cell): (Stamp, CellWrite)| {
         let owner = role::owner(&cell.key, &cell.field).filter(|_| cell.content.value().is_some());
         !cell.key.is_reserved()
             && (stamp.lamport <= fold.floor()
                 || owner.is_some_and(|origin| parameters.dropped.origin(origin).is_some()))
     };
-    let unrecorded = held.without(&parameters.cut).without(&parameters.dropped);
+    let dots_outside_record = held.without(&parameters.cut).without(&parameters.dropped);
     held.marker() == parameters.previous
         && state.may(Duty::Vouch)
         && !fold.drops(state.config().origin)
         && held.covers(&parameters.cut)
-        && parameters.dropped.iter().all(holds_same_dots)
-        && !(fold.merges_cells() && state.store().cells_among(&unrecorded).any(interferes))
+        && parameters.dropped.iter().all(has_same_dots)
+        && !(fold.merges_cells()
+            && state.store().cells_among(&dots_outside_record).any(changes_merged_cells))
 }
 
 /// Returns the origins that no member writes under any more, with the dots that this node has of them. The origins of
@@ -294,8 +297,8 @@ fn finished_origins(
     let marker_origin = finished.marker().map(|marker| marker.origin);
     let in_use = [Some(state.config().origin), log_dependencies.log_origin, marker_origin];
     let retained = roster.retained(&log_dependencies.voters).into_iter();
-    let of_members = retained.flat_map(|node| roster.open_origins(node));
-    of_members.chain(in_use.into_iter().flatten()).for_each(|origin| finished.forget(origin));
+    let member_origins = retained.flat_map(|node| roster.open_origins(node));
+    member_origins.chain(in_use.into_iter().flatten()).for_each(|origin| finished.forget(origin));
     finished
 }
 

@@ -305,9 +305,9 @@ impl Join<'_> {
     /// Creates a tombstone for each of these cells. Its stamp is just above the cell's, so it deletes no later write.
     fn backdated_tombstones(&self, mut deleted: Vec<Stamped>) -> Vec<Stamped> {
         deleted.sort_unstable_by_key(|(_, dot, _)| *dot);
-        let tombstone = |(stamp, victim, mut cell): Stamped| {
+        let tombstone = |(stamp, deleted_dot, mut cell): Stamped| {
             cell.content = Content::Tombstone;
-            cell.seen.insert(victim);
+            cell.seen.insert(deleted_dot);
             (stamp, cell)
         };
         backdate(self.state, deleted.into_iter().map(tombstone).collect())
@@ -317,11 +317,11 @@ impl Join<'_> {
     /// peer's cells that need a new tombstone.
     fn plan_key(&self, key: Key, cells: Vec<Stamped>, plan: &mut Plan) -> Vec<Stamped> {
         // This replica may have received some of those cells from other peers since they arrived.
-        let (held, only_theirs): (Vec<_>, Vec<_>) =
+        let (arrived_since, only_theirs): (Vec<_>, Vec<_>) =
             cells.into_iter().partition(|version| holds_version(self.state, version));
-        let held: BTreeSet<_> = held.into_iter().map(|(_, dot, _)| dot).collect();
+        let arrived_since: BTreeSet<_> = arrived_since.into_iter().map(|(_, dot, _)| dot).collect();
         let is_shared =
-            |(_, dot, _): &Stamped| self.copy.shared.contains(*dot) || held.contains(dot);
+            |(_, dot, _): &Stamped| self.copy.shared.contains(*dot) || arrived_since.contains(dot);
         let (shared, only_ours): (Vec<_>, Vec<_>) =
             self.state.store().cells_of(&key).into_iter().partition(is_shared);
         let sides = Sides::new(self, &key, shared, only_ours, only_theirs);
@@ -339,28 +339,30 @@ impl Join<'_> {
         let applies_deletes = self.trusts_own_deletes()
             && !is_contested
             && (self.unshared_fold.is_none() || !key.is_reserved());
-        let emptied = self.plan_their_cells(&sides, applies_deletes, plan);
+        let cleared_dots = self.plan_their_cells(&sides, applies_deletes, plan);
         let our_dots: BTreeSet<_> = sides.only_ours.iter().map(|(_, dot, _)| *dot).collect();
-        let mut deleted = Vec::new();
+        let mut needs_tombstone = Vec::new();
         for (version, disposition) in dispositions {
             let (_, dot, _) = version;
             // A cell of ours that is not kept is removed, unless it stays as a tombstone.
             match disposition {
                 CellDisposition::Keep if !key.is_reserved() => _ = plan.kept.insert(dot),
                 CellDisposition::Keep | CellDisposition::NeedsTombstone => {}
-                _ if our_dots.contains(&dot) && !emptied.contains(&dot) => _ = removed.insert(dot),
+                _ if our_dots.contains(&dot) && !cleared_dots.contains(&dot) => {
+                    _ = removed.insert(dot)
+                }
                 _ => {}
             }
             match disposition {
                 CellDisposition::Orphan => plan.orphans.push(version),
-                CellDisposition::NeedsTombstone => deleted.push(version),
+                CellDisposition::NeedsTombstone => needs_tombstone.push(version),
                 _ => {}
             }
         }
         if !removed.is_empty() {
             plan.removed.push((key, removed));
         }
-        deleted
+        needs_tombstone
     }
 
     /// Plans the cells of a key that only the peer has. With `applies_deletes`, a cell that this replica has deleted is
@@ -371,7 +373,7 @@ impl Join<'_> {
         applies_deletes: bool,
         plan: &mut Plan,
     ) -> BTreeSet<Dot> {
-        let mut emptied = BTreeSet::new();
+        let mut cleared_dots = BTreeSet::new();
         for (stamp, dot, cell) in &sides.only_theirs {
             let own = self.state.store().cell(*dot);
             // When a key has expired, an end marker (`store::ends`) clears the values of its cells. Each remains as a
@@ -381,7 +383,7 @@ impl Join<'_> {
                     own_stamp == stamp && own_cell.content == Content::Tombstone
                 })
             {
-                emptied.insert(*dot);
+                cleared_dots.insert(*dot);
             } else if applies_deletes && sides.has_deleted_part(*stamp, *dot, cell) {
                 // The peer's count has new increments, but also some that this replica has deleted. They cannot be told
                 // apart, so an operator has to decide.
@@ -397,7 +399,7 @@ impl Join<'_> {
                 plan.to_merge.push((*stamp, *dot, cell.clone()));
             }
         }
-        emptied
+        cleared_dots
     }
 
     /// Computes the new vector and horizon. `their_origins` are the origins of the peer's cells.
@@ -474,8 +476,8 @@ impl Join<'_> {
             // dots of this node's current origin.
             ours = plan.kept.clone();
             ours.merge(&self.copy.shared);
-            let own = state.last_dot();
-            (1..=own.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own }));
+            let own_last_dot = state.last_dot();
+            (1..=own_last_dot.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own_last_dot }));
             store.reserved_dots().into_iter().for_each(|dot| _ = ours.insert(dot));
         } else if let Some(fold) = unshared_fold {
             // The replica gives up its own fold, which the peer lacks, so the origins that this fold dropped must

@@ -40,7 +40,7 @@ const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 pub const LONELY_MAX: Duration = Duration::from_secs(30);
 
 /// How long a replica waits before it fetches the copy again, if the cluster's wire level was too low for the join.
-const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
+const UPGRADE_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// A replica's state for fetching a full copy, with or without a resync.
 #[derive(Debug, Default)]
@@ -55,9 +55,9 @@ pub(crate) struct Resync {
     next_request_at: Time,
     /// When the last resync began, the last join was requested, and the last new incarnation began. See
     /// `RATE_LIMIT_PAUSE`.
-    began_at: Option<Time>,
+    resync_began_at: Option<Time>,
     join_requested_at: Option<Time>,
-    renewed_at: Option<Time>,
+    origin_renewed_at: Option<Time>,
     /// Set while the orphans of the last join are not yet durable. The journal reports this token once they are.
     ///
     /// Until then this node sends no handshake, because that would tell the peers the orphans' dots. Suppose that peer
@@ -123,7 +123,7 @@ impl Resync {
 
     /// Whether a new incarnation may begin now. If so, starts the pause before the next one.
     pub(crate) fn may_renew_origin(&mut self, now: Time) -> bool {
-        let may_renew_origin = pass_rate_limit(&mut self.renewed_at, now);
+        let may_renew_origin = pass_rate_limit(&mut self.origin_renewed_at, now);
         // A new incarnation closes all links for gossip, which interrupts any join. Let that join start again without
         // waiting for its rate limit.
         self.join_requested_at.take_if(|_| may_renew_origin);
@@ -139,7 +139,7 @@ impl Resync {
     /// pause does not apply to a replica that was left out of a mode switch.
     pub(crate) fn begin(&mut self, now: Time, why: Distrust, preferred: Option<NodeId>) -> bool {
         let begins = self.running.is_none()
-            && (why == Distrust::LeftOut || pass_rate_limit(&mut self.began_at, now));
+            && (why == Distrust::LeftOut || pass_rate_limit(&mut self.resync_began_at, now));
         if begins {
             self.running =
                 Some(ResyncState { preferred, sourceless_since: now, ..ResyncState::default() });
@@ -191,11 +191,11 @@ impl Resync {
             }
             // If the preferred peer is linked and not resyncing, choose no other for up to `PATIENCE`, even if it
             // cannot supply a copy yet. Another peer may be as empty as this node.
-            let is_awaited = |peer: &NodeId| {
+            let is_worth_waiting_for = |peer: &NodeId| {
                 now.since(running.sourceless_since) < PATIENCE
                     && gossip.peers().live(*peer).is_some_and(|it| !it.awaits_full_copy)
             };
-            let preferred = running.preferred.filter(is_awaited);
+            let preferred = running.preferred.filter(is_worth_waiting_for);
             let sources = gossip.peers().ids().filter(|peer| {
                 can_supply(gossip, *peer) && preferred.is_none_or(|preferred| preferred == *peer)
             });
@@ -299,7 +299,7 @@ impl Resync {
             Ok(plan) => return Some(plan),
             Err(JoinBlocker::Incomplete) if running.is_none() => gossip.set_source(None),
             Err(JoinBlocker::Incomplete) => _ = self.postpone(gossip, now, state.config().interval),
-            Err(JoinBlocker::Level) if self.postpone(gossip, now, UPGRADE_PAUSE) => {
+            Err(JoinBlocker::Level) if self.postpone(gossip, now, UPGRADE_RETRY_PAUSE) => {
                 state.notify(Notice::Warning(format!(
                     "this node has writes that the cluster can take only at wire level {LEVEL_23}. It serves its own \
                      data, and rejoins once every member runs 0.4.0 or later without --wire-level"

@@ -290,10 +290,11 @@ fn is_same_key(state: &Replicated, wall: WallTime, live: &[&KeptCell]) -> bool {
         let theirs: BTreeMap<_, _> =
             live.iter().map(|kept| (&kept.cell.field, &kept.cell.content)).collect();
         let ours = state.store().live_dots(key);
-        let is_theirs = |(_, cell): (_, CellWrite)| theirs.get(&cell.field) == Some(&&cell.content);
+        let matches_backup =
+            |(_, cell): (_, CellWrite)| theirs.get(&cell.field) == Some(&&cell.content);
         first_write_cells < live.len()
             && ours.len() >= first_write_cells
-            && ours.into_iter().filter_map(|it| state.store().cell(it)).all(is_theirs)
+            && ours.into_iter().filter_map(|it| state.store().cell(it)).all(matches_backup)
     };
     // `comparable` changes the stamp of any origin that this cluster does not know.
     let is_from_this_cluster = live.iter().all(|kept| state.comparable(kept.stamp) == kept.stamp);
@@ -336,9 +337,9 @@ pub(crate) fn skip_known(
 ) {
     cells.retain(|backed_up| {
         let dot = Dot { origin: backed_up.0.stamp.origin, seq: backed_up.0.seq };
-        let is_held =
+        let is_seen =
             state.fold_holds(dot) || state.epoch().is_strong() && state.vector().contains(dot);
-        let is_known = !backed_up.is_deletion() && !backed_up.0.cell.key.is_internal() && is_held;
+        let is_known = !backed_up.is_deletion() && !backed_up.0.cell.key.is_internal() && is_seen;
         counts.known += u64::from(is_known);
         !is_known
     });

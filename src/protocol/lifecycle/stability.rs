@@ -154,7 +154,7 @@ impl Collection {
         state: &Replicated,
         peer: NodeId,
         origin: Origin,
-        held: &VersionVector,
+        peer_vector: &VersionVector,
     ) -> bool {
         #[cfg(test)]
         if state.has_injected_bug(InjectedBug::AdmitsAllPeers) {
@@ -162,8 +162,8 @@ impl Collection {
         }
         let reported =
             self.reported_vectors.get(&peer).filter(|reported| reported.origin == origin);
-        held.covers(state.horizon())
-            && reported.is_none_or(|reported| held.covers(&reported.vector))
+        peer_vector.covers(state.horizon())
+            && reported.is_none_or(|reported| peer_vector.covers(&reported.vector))
     }
 
     /// Returns the progress of tombstone collection. `has_expired_keys` says whether expired keys are waiting as well.
@@ -214,10 +214,10 @@ impl Collection {
         gossip: &mut Gossip,
         roster: &Roster,
         peer: NodeId,
-        has_other_waiter: bool,
+        has_other_use_for_reports: bool,
         output: &mut Output,
     ) {
-        let needs_reports = state.store().tombstones() > 0 || has_other_waiter;
+        let needs_reports = state.store().tombstones() > 0 || has_other_use_for_reports;
         if !needs_reports || !state.config().roster || !state.may(Duty::Upkeep) {
             return;
         }
@@ -402,10 +402,11 @@ impl Collection {
                 continue;
             }
             let reported = self.reported(state, node, origin)?;
-            let covers = state.vector().covers(reported);
+            let has_all_reported = state.vector().covers(reported);
             #[cfg(test)]
-            let covers = covers || state.has_injected_bug(InjectedBug::IgnoresReports);
-            if !covers {
+            let has_all_reported =
+                has_all_reported || state.has_injected_bug(InjectedBug::IgnoresReports);
+            if !has_all_reported {
                 return None;
             }
             stable = stable.intersection(reported);

@@ -186,9 +186,9 @@ impl Startup {
     /// it to `Stage::Ready`. Until then it may fall behind as a voter again, for example when the primary changes.
     /// Without this rule it could report ready, and then unready again.
     pub(crate) fn unready(&self, now: Time, view: &StartupView) -> Option<Unready> {
-        let awaits_last_step =
+        let awaits_advance =
             matches!(self.stage, Stage::Joined { .. }) && view.is_strong && !view.awaits_strong;
-        self.awaited_condition(now, view).or(awaits_last_step.then_some(Unready::NotVoting))
+        self.awaited_condition(now, view).or(awaits_advance.then_some(Unready::NotVoting))
     }
 
     /// Returns what the node is waiting for in its present stage, if anything.

@@ -60,7 +60,7 @@ impl Expiry {
         // Step 2: wait until the other members have lowered theirs. Then enter the keys that all members declare
         // purgeable into `agreed`, and wait until the others have done that too.
         let all_claims = || claims.into_iter().flatten().map(|(.., claim)| claim);
-        let Some(purgeable) =
+        let Some(purgeable_by_all) =
             Purgeable::intersection(all_claims().map(|claim| claim.purgeable.clone()))
         else {
             return own_claim;
@@ -68,8 +68,10 @@ impl Expiry {
         if all_claims().any(|claim| claim.clock_floor > wall) {
             return own_claim;
         }
-        if purgeable.until > wall && !all_claims().all(|claim| claim.agreed.covers(&purgeable)) {
-            own_claim.agreed.merge(&purgeable);
+        if purgeable_by_all.until > wall
+            && !all_claims().all(|claim| claim.agreed.covers(&purgeable_by_all))
+        {
+            own_claim.agreed.merge(&purgeable_by_all);
             return own_claim;
         }
         // Step 3: some agreed keys expire after the corrected time, and so look live again. Purge them, a limited

@@ -110,9 +110,9 @@ impl<'a> Sides<'a> {
         // The peer may have declared this key purgeable: the key has expired, and the peer drops its old cells as soon
         // as it is written again. If we bring a new write, that is about to happen. So plan as if the peer had dropped
         // them already.
-        let is_written =
+        let has_new_write =
             !key.is_reserved() && only_ours.iter().any(|(_, dot, _)| !join.theirs.contains(*dot));
-        if is_written && join.is_purgeable(shared.iter().chain(&only_theirs)) {
+        if has_new_write && join.is_purgeable(shared.iter().chain(&only_theirs)) {
             only_ours.append(&mut shared);
             only_theirs.clear();
         }
@@ -182,9 +182,9 @@ impl<'a> Sides<'a> {
         };
         if has_whole_key_write(CellDisposition::Orphan) {
             // Our other new cells were written on top of that write, so they are set aside with it.
-            let staying =
+            let kept =
                 all.iter_mut().filter(|(_, disposition)| *disposition == CellDisposition::Keep);
-            staying.for_each(|(_, disposition)| *disposition = CellDisposition::Orphan);
+            kept.for_each(|(_, disposition)| *disposition = CellDisposition::Orphan);
         } else if has_whole_key_write(CellDisposition::Keep) && !self.has_unseen_cells {
             // Say that we ran `SET` on a counter, and the peer meanwhile folded the counts that the `SET` replaced into
             // a sum. The fold may have given the sum a later stamp than the `SET` has, so that the old increments would
@@ -202,7 +202,7 @@ impl<'a> Sides<'a> {
     fn disposition(&self, version: &Stamped) -> CellDisposition {
         let (Join { theirs, unshared_fold, trust, .. }, (stamp, dot, cell)) = (self.join, version);
         // A sum from a fold that only this replica has applied must not be added to counts that it already includes.
-        if unshared_fold.is_some() && role::is_merged(cell) && self.has_parts_of(cell) {
+        if unshared_fold.is_some() && role::is_merged(cell) && self.equals_their_counts(cell) {
             return CellDisposition::Redundant;
         }
         if let Some(fold) = unshared_fold
@@ -211,8 +211,9 @@ impl<'a> Sides<'a> {
             // The peer knows origins that our fold has dropped, so it may have seen counts that went into this sum. It
             // has seen all of them if it has applied the previous fold and has every dot that our fold dropped. Its
             // cells then replace the sum. Otherwise it is unknown how much of the sum is new to the peer.
-            let has_previous = fold.parameters.previous.is_none_or(|it| theirs.has_applied(it));
-            return if has_previous && theirs.covers(&fold.parameters.dropped) {
+            let has_previous_fold =
+                fold.parameters.previous.is_none_or(|it| theirs.has_applied(it));
+            return if has_previous_fold && theirs.covers(&fold.parameters.dropped) {
                 CellDisposition::Redundant
             } else {
                 CellDisposition::Orphan
@@ -228,10 +229,10 @@ impl<'a> Sides<'a> {
                 self.join.has_dropped(*dot) && self.join.state.level().get() < LEVEL_23;
             return if is_refused { CellDisposition::Remove } else { CellDisposition::Keep };
         }
-        if is_live_count(cell) && self.has_unknown_part(version) {
+        if is_live_count(cell) && self.may_repeat_old_increments(version) {
             return CellDisposition::Orphan;
         }
-        let is_replaced = || {
+        let has_later_whole_key_cell = || {
             self.theirs().any(|(their_stamp, _, their_cell)| {
                 their_cell.field.is_whole_key() && their_stamp > stamp
             })
@@ -243,9 +244,9 @@ impl<'a> Sides<'a> {
         //   concern if the peer has itself replaced or deleted the whole key after our write.
         let leaves_partial_value = role::covers_older_cells(&cell.field)
             && (self.latest_sum_stamp > Some(*stamp) && self.has_unseen_cells
-                || self.latest_stream_stamp > Some(*stamp) && !is_replaced());
+                || self.latest_stream_stamp > Some(*stamp) && !has_later_whole_key_cell());
         let is_unmergeable_late_write = |ledger: &Ledger| {
-            self.join.has_missed(ledger, version) && !ledger.can_merge(*stamp, cell)
+            self.join.is_late_write(ledger, version) && !ledger.can_merge(*stamp, cell)
         };
         let is_lone_end_marker = Role::of(&cell.field) == Role::EndMarker
             && !self.only_ours.iter().any(|(.., it)| is_live(it));
@@ -264,7 +265,7 @@ impl<'a> Sides<'a> {
     /// Whether our `sum` equals the total of the counts that only the peer stores. Our fold has then merged just those
     /// counts, and the sum is redundant. Returns false if the peer has a cell that we have not seen, or if only we have
     /// a write to the whole key.
-    fn has_parts_of(&self, sum: &CellWrite) -> bool {
+    fn equals_their_counts(&self, sum: &CellWrite) -> bool {
         let amount = |cell: &CellWrite| cell.content.value().map_or(0, role::count_sum);
         let our_other_cells =
             || self.only_ours.iter().map(|(.., cell)| cell).filter(|cell| cell.field != sum.field);
@@ -281,7 +282,7 @@ impl<'a> Sides<'a> {
     /// Whether our count may include increments that the peer has already merged into a sum, or has deleted with a
     /// tombstone that it has since collected. Merging the count would then add those increments twice, or bring them
     /// back.
-    fn has_unknown_part(&self, version: &Stamped) -> bool {
+    fn may_repeat_old_increments(&self, version: &Stamped) -> bool {
         let (stamp, dot, cell) = version;
         if let Some((.., theirs)) =
             self.theirs().find(|(.., it)| it.field == cell.field && is_live(it))
@@ -291,16 +292,17 @@ impl<'a> Sides<'a> {
         }
         // The count's owner is the origin whose increments it stores. `count_start` is the stamp of the first of them.
         let owner = role::owner(&cell.key, &cell.field);
-        let is_dropped = owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
+        let is_owner_dropped =
+            owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
         let count_start = role::floor(Role::Count, *stamp, &cell.content);
         // If the peer still has a write that supersedes the count, the ordinary merge removes the count.
-        let is_covered = self.theirs().any(|(their_stamp, _, their_cell)| {
+        let is_superseded = self.theirs().any(|(their_stamp, _, their_cell)| {
             role::covers_older_cells(&their_cell.field) && *their_stamp > count_start
         });
         let may_be_deleted =
-            owner == Some(dot.origin) && !is_covered && self.join.has_unseen_deletes;
+            owner == Some(dot.origin) && !is_superseded && self.join.has_unseen_deletes;
         // Neither a sum nor a delete matters if the peer has certainly never seen any version of the count.
-        (is_dropped && self.latest_sum_stamp.is_some() || may_be_deleted)
+        (is_owner_dropped && self.latest_sum_stamp.is_some() || may_be_deleted)
             && !self.join.is_new_count(version)
     }
 
@@ -344,7 +346,7 @@ impl<'a> Sides<'a> {
             (self.join.state, role::floor(Role::Count, stamp, &cell.content));
         // `count_start` is the stamp of the count's first version. This replica has all of the origin's dots up to
         // `seq`. If a stored cell among them has that stamp or a later one, the first version was among them too.
-        let has_seen_first = || {
+        let has_seen_first_version = || {
             let seq = state.vector().origin(dot.origin)?.dense();
             Some(state.store().latest_up_to(Dot { seq, ..dot })? >= count_start)
         };
@@ -353,7 +355,7 @@ impl<'a> Sides<'a> {
         is_live_count(cell)
             && role::owner(&cell.key, &cell.field) == Some(dot.origin)
             && !state.context().contains(dot)
-            && has_seen_first() == Some(true)
+            && has_seen_first_version() == Some(true)
             && self
                 .only_ours
                 .iter()
@@ -378,7 +380,7 @@ impl Join<'_> {
 
     /// Whether the last switch to strong mode completed without this cell, which the peer has not seen. A count is
     /// judged by the stamp of its first increment (`role::floor`).
-    fn has_missed(&self, ledger: &Ledger, (stamp, dot, cell): &Stamped) -> bool {
+    fn is_late_write(&self, ledger: &Ledger, (stamp, dot, cell): &Stamped) -> bool {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
         // A replica that found no peer continues with its own data. The dots that its own fold has recorded for dropped
         // origins then do not count as late.

@@ -61,10 +61,10 @@ impl Roster {
         peer: NodeId,
         requests_reply: bool,
     ) -> Option<Handshake> {
-        let latest = self.incarnations.get(&peer);
+        let known = self.incarnations.get(&peer);
         let (origin, peer_incarnation) = (
-            latest.and_then(|latest| latest.origin),
-            latest.map_or(0, |latest| latest.incarnation.max(latest.ended_up_to)),
+            known.and_then(|known| known.origin),
+            known.map_or(0, |known| known.incarnation.max(known.ended_up_to)),
         );
         let clearance = gossip.record_sent_handshake(state, now, peer, origin, requests_reply)?;
         self.handshakes_sent += 1;

@@ -52,9 +52,11 @@ impl Roster {
     ) -> bool {
         // A peer may have begun to rest since it wrote the roster entry that this node has. So it counts as linked only
         // if that entry is from its present incarnation.
-        let is_current = |node| self.active(node).is_some_and(|it| self.is_incarnation(node, it));
+        let has_current_entry =
+            |node| self.active(node).is_some_and(|it| self.is_incarnation(node, it));
         self.is_majority(without, |node| {
-            node == state.config().node || gossip.peers().live(node).is_some() && is_current(node)
+            node == state.config().node
+                || gossip.peers().live(node).is_some() && has_current_entry(node)
         })
     }
 
@@ -62,9 +64,10 @@ impl Roster {
     /// that counts never rests. Returns whether this node's roster entry must be rewritten.
     pub(crate) fn begin_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let own = state.config().node;
-        let is_other_counting = self.actives().any(|(node, _)| node != own && !self.rests(node));
+        let does_another_member_count =
+            self.actives().any(|(node, _)| node != own && !self.rests(node));
         let begins = self.rest == Rest::Counts
-            && is_other_counting
+            && does_another_member_count
             && self.is_linked_to_majority(state, gossip, &[own]);
         // A node that still rests from its last run becomes `Stopping` too, so that `end_rest` cannot end its rest
         // during the shutdown.

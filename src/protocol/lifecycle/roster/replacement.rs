@@ -37,18 +37,18 @@ impl Roster {
         let same_address =
             |node| has_port && site_of(node).is_some_and(|it| it.address == site.address);
         let same_site = |node| same_name(node) && site_of(node) == Some(site);
-        let is_unique = |same: &dyn Fn(NodeId) -> bool| !gossip.peers().ids().any(same);
+        let no_peer_has = |same: &dyn Fn(NodeId) -> bool| !gossip.peers().ids().any(same);
         // In-memory nodes on ephemeral ports of one machine all have the same site, so a linked peer may well share it.
         // Match by site anyway. No network partition can separate such nodes, so one without a link has really stopped.
-        let by_site = is_unique(&same_site) || !has_port && site.directory.is_none();
-        let by_name = is_new && is_unique(&same_name);
-        let by_address = is_new && is_unique(&same_address);
+        let matches_by_site = no_peer_has(&same_site) || !has_port && site.directory.is_none();
+        let matches_by_name = is_new && no_peer_has(&same_name);
+        let matches_by_address = is_new && no_peer_has(&same_address);
         let absent = self.members.keys().copied().filter(|node| !gossip.is_linked(state, *node));
         absent
             .filter(|&node| {
-                by_site && same_site(node)
-                    || by_name && same_name(node)
-                    || by_address && same_address(node)
+                matches_by_site && same_site(node)
+                    || matches_by_name && same_name(node)
+                    || matches_by_address && same_address(node)
             })
             .collect()
     }

@@ -21,10 +21,10 @@ use crate::protocol::wire::notice::Notice;
 const RETIRE_PERCENT: usize = 75;
 
 /// How long a member may be absent under pressure if there is much garbage: long enough to dial it again.
-const ABSENCE_MAX: Duration = Duration::from_secs(2);
+const ABSENCE_MAX_WITH_MUCH_GARBAGE: Duration = Duration::from_secs(2);
 
 /// How long a member may be absent if memory is full but there is little garbage: long enough for a restart.
-const RESTART_TIME: Duration = Duration::from_secs(60);
+const ABSENCE_MAX_WITH_LITTLE_GARBAGE: Duration = Duration::from_secs(60);
 
 /// There is much garbage if at least one in this many cells is garbage. With less, a retirement frees so little that it
 /// is worth its cost only once memory is full.
@@ -84,9 +84,9 @@ impl Collection {
         // Count the cells of garbage. An expired key has at least two: its value and its expiry time.
         let garbage = state.store().tombstones() + 2 * expired;
         if garbage * GARBAGE_RATIO >= state.store().cells() {
-            Some(ABSENCE_MAX)
+            Some(ABSENCE_MAX_WITH_MUCH_GARBAGE)
         } else {
-            state.is_full().then_some(RESTART_TIME)
+            state.is_full().then_some(ABSENCE_MAX_WITH_LITTLE_GARBAGE)
         }
     }
 }
