@@ -208,10 +208,10 @@ impl ConflictRecords {
             earliest(record.loser.expires, ttls.map(|(.., expires_at)| *expires_at).min());
 
         // If one write set both a value and a TTL, only the value gets a record, whichever of the two arrives first.
-        let is_other_half_of_write = |existing: &Record| {
+        let is_value_or_ttl_of_same_write = |existing: &Record| {
             existing.loser.stamp == stamp && existing.loser.deadline().is_some() != is_ttl
         };
-        match records.iter().position(is_other_half_of_write) {
+        match records.iter().position(is_value_or_ttl_of_same_write) {
             Some(_) if is_ttl => return,
             Some(ttl_index) => {
                 self.bytes -= records.remove(ttl_index).map_or(0, |ttl| ttl.bytes());

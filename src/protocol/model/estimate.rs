@@ -57,7 +57,7 @@ const LOSS_HALF_LIFE: Duration = Duration::from_secs(20);
 const LOSS_PACKETS: f32 = 20.0;
 
 /// The smallest rise in loss that is reported to the peer.
-const LOSS_STEP: f32 = 0.03;
+const LOSS_REPORT_RISE_MIN: f32 = 0.03;
 
 /// The operator is warned of a loss of at least this fraction.
 pub(crate) const LOSS_NOTABLE: f32 = 0.05;
@@ -117,20 +117,20 @@ pub(crate) struct Estimate {
     bounds: VecDeque<(Duration, Duration)>,
     /// The round trip at the link's start, or after its last significant change. `schedule_echoes` compares each new
     /// estimate with it, to decide whether a voter should measure the round trip again.
-    settled_round_trip: Duration,
+    baseline_round_trip: Duration,
     /// How long this link's samples usually get, jitter included: the highest recent upper bound at the time of the
     /// link's last clear change. A round trip far above it suggests a real rise, for which every node sends echoes.
-    typical_high: Duration,
+    usual_upper_bound: Duration,
     /// How many samples of a busy link (see `BUSY_PACKETS`) were clearly longer than the estimate, since the last
     /// sample that was not.
-    long_samples: usize,
+    long_busy_samples: usize,
     /// The number of long samples in a row that were ignored because of load.
     ignored_samples: u8,
 
     /// The number of echoes to send.
     echoes_due: u8,
     /// Echoes that only a voter needs. They become due when a voter calls `refine`, and other nodes never send them.
-    echoes_optional: u8,
+    echoes_for_voter: u8,
     /// Whether `refine` has scheduled echoes to make the estimate exact, since the link's start or its last fall.
     was_refined: bool,
     /// The estimate at the last call of `watch_for_fall`. Until the estimate changes, periodic echoes check whether the
@@ -210,8 +210,8 @@ impl Estimate {
     pub(crate) fn begin(&mut self, round_trip: Duration) {
         if self.round_trip.is_none() {
             self.round_trip = Some(round_trip);
-            self.settled_round_trip = round_trip;
-            self.typical_high = round_trip;
+            self.baseline_round_trip = round_trip;
+            self.usual_upper_bound = round_trip;
             self.bounds.push_back((Duration::ZERO, round_trip));
         }
     }
@@ -223,7 +223,7 @@ impl Estimate {
 
     /// Returns the estimated round trip, or more if the last sample shows a rise that is not confirmed yet.
     pub(crate) fn latest_round_trip(&self) -> Duration {
-        let latest_lower_bound = self.bounds.back().map(|(least, _)| *least);
+        let latest_lower_bound = self.bounds.back().map(|(sample_lower, _)| *sample_lower);
         self.round_trip.max(latest_lower_bound).unwrap_or_default()
     }
 
@@ -272,11 +272,11 @@ impl Estimate {
             // delayed acknowledgement could explain it. But a busy link's acknowledgements are rarely delayed. So if
             // several of its samples are long, a voter checks the round trip with echoes.
             if self.round_trip.is_none_or(|it| !is_clearly_longer(sample, it)) {
-                self.long_samples = 0;
+                self.long_busy_samples = 0;
             } else if !is_loaded && reading.sent_packets >= BUSY_PACKETS {
-                self.long_samples += 1;
-                if self.long_samples == SAMPLES {
-                    self.echoes_optional = ECHOES;
+                self.long_busy_samples += 1;
+                if self.long_busy_samples == SAMPLES {
+                    self.echoes_for_voter = ECHOES;
                 }
             }
         }
@@ -321,7 +321,7 @@ impl Estimate {
     /// estimate may also be too high, because after the handshake or a fall it is only an upper bound.
     /// `check_if_too_high` asks for echoes that check this too. They are scheduled only once, until the next fall.
     pub(crate) fn refine(&mut self, check_if_too_high: bool) {
-        self.echoes_due = self.echoes_due.max(std::mem::take(&mut self.echoes_optional));
+        self.echoes_due = self.echoes_due.max(std::mem::take(&mut self.echoes_for_voter));
         if check_if_too_high && !std::mem::replace(&mut self.was_refined, true) {
             self.echoes_due = ECHOES;
         }
@@ -349,9 +349,9 @@ impl Estimate {
     /// Both ends let the last reported value decay in the same way, so a falling loss needs no report. One is due only
     /// if packets were just lost, and the loss now exceeds the decayed value by `LOSS_REPORT_RISE_MIN`.
     pub(crate) fn take_loss(&mut self) -> Option<f32> {
-        self.reported_loss = self
-            .own_loss()
-            .filter(|loss| self.has_new_loss && loss - self.reported_loss >= LOSS_STEP)?;
+        self.reported_loss = self.own_loss().filter(|loss| {
+            self.has_new_loss && loss - self.reported_loss >= LOSS_REPORT_RISE_MIN
+        })?;
         Some(self.reported_loss)
     }
 
@@ -368,13 +368,17 @@ impl Estimate {
     }
 
     /// Adds the lower and upper bound of one sample, updates the round trip, and schedules echoes to confirm a change.
-    fn add_sample(&mut self, bounds @ (least, most): (Duration, Duration), is_loaded: bool) {
+    fn add_sample(
+        &mut self,
+        bounds @ (sample_lower, sample_upper): (Duration, Duration),
+        is_loaded: bool,
+    ) {
         let Some(previous) = self.round_trip else { return };
         // Under load, a sample above the estimate may only show this node's own queue, so ignore it. The exception is a
         // sample above `ROUND_TRIP_COVERED`, the longest round trip that the protocol's fixed timeouts allow for.
         // Whatever its cause, those timeouts must then be extended.
-        if is_loaded && (previous..=ROUND_TRIP_COVERED).contains(&most) {
-            self.ignored_samples = if is_clearly_longer(least, previous) {
+        if is_loaded && (previous..=ROUND_TRIP_COVERED).contains(&sample_upper) {
+            self.ignored_samples = if is_clearly_longer(sample_lower, previous) {
                 self.ignored_samples.saturating_add(1)
             } else {
                 0
@@ -386,11 +390,11 @@ impl Estimate {
         self.bounds.drain(..surplus);
         self.bounds.push_back(bounds);
         // Queueing only makes samples longer, so the shortest recent ones are closest to the round trip itself.
-        let lower = self.bounds.iter().map(|(low, _)| *low).fold(least, Duration::min);
-        let upper = self.bounds.iter().map(|(_, high)| *high).fold(most, Duration::min);
+        let lower = self.bounds.iter().map(|(low, _)| *low).fold(sample_lower, Duration::min);
+        let upper = self.bounds.iter().map(|(_, high)| *high).fold(sample_upper, Duration::min);
         // Only an echo has two equal bounds. Once `ECHOES` of the recent samples are echoes, `upper` is taken as the
         // exact round trip. Until then, the estimate moves only as far as it must to lie between the bounds.
-        let is_echo = least == most;
+        let is_echo = sample_lower == sample_upper;
         let is_confirmed = is_echo
             && self.bounds.iter().filter(|(low, high)| low == high).count() >= ECHOES.into();
         let round_trip = if is_confirmed { upper } else { previous.clamp(lower, upper) };
@@ -399,35 +403,41 @@ impl Estimate {
     }
 
     /// Schedules echoes if the new round trip, or the bounds of the latest sample, suggest that the link has changed.
-    fn schedule_echoes(&mut self, round_trip: Duration, (least, most): (Duration, Duration)) {
+    fn schedule_echoes(
+        &mut self,
+        round_trip: Duration,
+        (sample_lower, sample_upper): (Duration, Duration),
+    ) {
         // Two round trips differ significantly if the gap exceeds both a sample's error and half of the shorter one.
         let differs = |one: Duration, other: Duration| {
             one.abs_diff(other) > SAMPLE_ERROR_MAX.max(one.min(other) / 2)
         };
         // First, the echoes that only a voter needs: it wants the exact value after every significant change.
-        if differs(round_trip, self.settled_round_trip)
-            || is_clearly_longer(round_trip, self.settled_round_trip)
+        if differs(round_trip, self.baseline_round_trip)
+            || is_clearly_longer(round_trip, self.baseline_round_trip)
         {
-            if round_trip > self.settled_round_trip {
-                self.echoes_optional = ECHOES;
+            if round_trip > self.baseline_round_trip {
+                self.echoes_for_voter = ECHOES;
             } else {
                 // After a fall, the estimate is only an upper bound. Let `refine` check it again if its caller asks for
                 // that.
                 self.was_refined = false;
             }
-            self.settled_round_trip = round_trip;
-        } else if is_clearly_longer(least, round_trip) && differs(least, round_trip) {
+            self.baseline_round_trip = round_trip;
+        } else if is_clearly_longer(sample_lower, round_trip) && differs(sample_lower, round_trip) {
             // One long sample does not raise the estimate, so check it with an echo.
-            self.echoes_optional = self.echoes_optional.max(1);
+            self.echoes_for_voter = self.echoes_for_voter.max(1);
         }
         // Second, the echoes that every node sends. They confirm a rise beyond the link's usual jitter. After a clear
         // rise or fall, the recent samples define what is usual.
-        let highest = self.bounds.iter().map(|(_, high)| *high).fold(most, Duration::max);
-        if is_clearly_longer(round_trip, self.typical_high) {
-            (self.typical_high, self.echoes_due) = (highest, ECHOES);
-        } else if is_clearly_longer(self.typical_high, highest) {
-            self.typical_high = highest;
-        } else if is_clearly_longer(least, self.typical_high) && differs(least, self.typical_high) {
+        let highest = self.bounds.iter().map(|(_, high)| *high).fold(sample_upper, Duration::max);
+        if is_clearly_longer(round_trip, self.usual_upper_bound) {
+            (self.usual_upper_bound, self.echoes_due) = (highest, ECHOES);
+        } else if is_clearly_longer(self.usual_upper_bound, highest) {
+            self.usual_upper_bound = highest;
+        } else if is_clearly_longer(sample_lower, self.usual_upper_bound)
+            && differs(sample_lower, self.usual_upper_bound)
+        {
             // A quiet link has few samples and would take long to confirm the rise, so send an echo.
             self.echoes_due = self.echoes_due.max(1);
         }

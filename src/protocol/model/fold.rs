@@ -223,15 +223,15 @@ impl Fold {
 
     /// Returns the dots that the members had of `origin` when it was dropped.
     pub(crate) fn held(&self, origin: Origin) -> VersionVector {
-        let mut held = VersionVector::default();
+        let mut dots = VersionVector::default();
         self.for_each_range(origin, |first, last| {
             // Skip the empty set, which is decoded as the range from 1 to 0, and the invalid ranges of a damaged
             // record.
             if 0 < first && first <= last {
-                held.insert_all(origin, first, last);
+                dots.insert_all(origin, first, last);
             }
         });
-        held
+        dots
     }
 
     /// Calls `on_range` with each range of dots that the record lists for `origin`.
@@ -250,9 +250,13 @@ impl Fold {
 
     /// Whether another replica knows any origin that this fold has dropped. It does if the origin is in its vector, or
     /// is listed in its own fold record.
-    pub(crate) fn is_known_to(&self, held: &VersionVector, fold: Option<&Self>) -> bool {
-        let their_tags = fold.map(Self::tags).unwrap_or_default();
-        held.iter().any(|(origin, _)| self.drops(origin))
+    pub(crate) fn is_known_to(
+        &self,
+        their_vector: &VersionVector,
+        their_fold: Option<&Self>,
+    ) -> bool {
+        let their_tags = their_fold.map(Self::tags).unwrap_or_default();
+        their_vector.iter().any(|(origin, _)| self.drops(origin))
             || self.tags().iter().any(|tag| their_tags.binary_search(tag).is_ok())
     }
 
@@ -270,9 +274,10 @@ impl Fold {
     ///
     /// This is also true for a replica with an abandoned fold: it led a fold of its own, applied it, and became
     /// unreachable before any other member did.
-    pub(crate) fn is_successor_of(&self, held: &VersionVector) -> bool {
+    pub(crate) fn is_successor_of(&self, their_vector: &VersionVector) -> bool {
         let is_known = |origin| self.drops(origin) || self.parameters.cut.origin(origin).is_some();
-        held.floor() < self.floor().0 && held.iter().any(|(origin, _)| is_known(origin))
+        their_vector.floor() < self.floor().0
+            && their_vector.iter().any(|(origin, _)| is_known(origin))
     }
 
     /// Removes the dropped origins and replaced markers from `vector`. The exception is an origin of which the vector
@@ -281,9 +286,9 @@ impl Fold {
         let origins = vector.iter().map(|(origin, _)| origin);
         let dropped: Vec<_> = origins.filter(|origin| self.drops(*origin)).collect();
         for origin in dropped {
-            let held = self.held(origin);
-            vector.merge(&held);
-            if MARKERS.contains(&origin) || vector.origin(origin) == held.origin(origin) {
+            let recorded_dots = self.held(origin);
+            vector.merge(&recorded_dots);
+            if MARKERS.contains(&origin) || vector.origin(origin) == recorded_dots.origin(origin) {
                 vector.forget(origin);
             }
         }
@@ -318,7 +323,7 @@ impl VersionVector {
     /// is at most the floor.
     pub(crate) fn includes(&self, stamp: Stamp, dot: Dot) -> bool {
         self.origin(dot.origin)
-            .map_or_else(|| stamp.lamport.0 <= self.floor(), |held| held.contains(dot.seq))
+            .map_or_else(|| stamp.lamport.0 <= self.floor(), |seqs| seqs.contains(dot.seq))
     }
 
     /// Whether this vector has all dots of `other`, like [`Self::covers`]. Always true if this vector has the later
@@ -392,11 +397,13 @@ mod tests {
         assert_eq!([3, 4, 9, 10].map(|seq| holds(1_000, seq)), [true, false, true, false]);
         // A replica has missed a fold only if its vector has a lower floor, and an origin or marker that the fold
         // knows. The origins 5 to 8 are unrelated.
-        let mut held = vector(5..9);
-        assert!(!second.is_successor_of(&held) && second.is_successor_of(&vector(5..1_001)));
+        let mut their_vector = vector(5..9);
+        assert!(
+            !second.is_successor_of(&their_vector) && second.is_successor_of(&vector(5..1_001))
+        );
         assert!(second.is_successor_of(&vector(0..1)), "a remaining origin also relates the two");
-        held.insert(first.parameters.marker);
-        assert!(second.is_successor_of(&held) && !first.is_successor_of(&held));
+        their_vector.insert(first.parameters.marker);
+        assert!(second.is_successor_of(&their_vector) && !first.is_successor_of(&their_vector));
         // The marker of an abandoned fold, whose floor lies between those of the two folds.
         let mut abandoned = vector(0..1);
         abandoned.insert(marker(Lamport(15), 99));
@@ -406,16 +413,17 @@ mod tests {
     #[test]
     fn a_dot_that_the_fold_lacks_keeps_its_origin_until_the_next_fold() {
         let first = Fold::decode(&record(1, None).into()).unwrap();
-        let (mut held, late) = (vector(1_002..1_004), Dot { origin: Origin(1_001), seq: 4 });
-        held.insert(late);
-        first.strip(&mut held);
-        assert_eq!((held.len(), held.dots()), (1, 4));
+        let (mut their_vector, late) =
+            (vector(1_002..1_004), Dot { origin: Origin(1_001), seq: 4 });
+        their_vector.insert(late);
+        first.strip(&mut their_vector);
+        assert_eq!((their_vector.len(), their_vector.dots()), (1, 4));
         let marker = marker(Lamport(20), 2);
         let parameters =
-            FoldParameters { marker, dropped: held.clone(), ..first.parameters.clone() };
+            FoldParameters { marker, dropped: their_vector.clone(), ..first.parameters.clone() };
         let second = Fold::decode(&Fold::encode(&parameters, Some(&first)).into()).unwrap();
-        second.strip(&mut held);
-        assert!(held.is_empty() && second.holds(late) && !first.holds(late));
+        second.strip(&mut their_vector);
+        assert!(their_vector.is_empty() && second.holds(late) && !first.holds(late));
     }
 
     #[test]

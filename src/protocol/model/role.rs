@@ -168,12 +168,12 @@ impl Role {
 }
 
 /// Names up to this length, which is nearly all of them, are built without an allocation.
-const SHORT_BYTES: usize = 64;
+const INLINE_BYTES_MAX: usize = 64;
 
-/// The bytes of a field, built for a lookup. Unlike a `Field`, it needs no allocation for up to `SHORT_BYTES`.
+/// The bytes of a field, built for a lookup. Unlike a `Field`, it needs no allocation for up to `INLINE_BYTES_MAX`.
 pub(crate) struct FieldNameBuf {
     /// Holds the bytes if they fit.
-    short: [u8; SHORT_BYTES],
+    short: [u8; INLINE_BYTES_MAX],
     length: usize,
     /// Holds the bytes otherwise.
     long: Vec<u8>,
@@ -184,7 +184,7 @@ impl FieldNameBuf {
     #[inline(always)]
     fn from_parts<const N: usize>(role: u8, parts: [&[u8]; N]) -> Self {
         let length = 1 + parts.iter().map(|part| part.len()).sum::<usize>();
-        let mut buffer = Self { short: [0; SHORT_BYTES], length, long: Vec::new() };
+        let mut buffer = Self { short: [0; INLINE_BYTES_MAX], length, long: Vec::new() };
         let name = match buffer.short.get_mut(..length) {
             Some(name) => name,
             None => {
