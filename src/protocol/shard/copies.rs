@@ -32,7 +32,7 @@ pub(crate) struct Copies {
     /// For each linked peer: when it was last queried, and the delay until the next query.
     queried: BTreeMap<NodeId, (Time, Duration)>,
     /// Whether a peer that lacks the write confirms it on arrival, without another query.
-    do_peers_confirm: bool,
+    peers_answer_again: bool,
 }
 
 impl Copies {
@@ -43,7 +43,7 @@ impl Copies {
             dot,
             holders: BTreeSet::new(),
             queried: BTreeMap::new(),
-            do_peers_confirm: false,
+            peers_answer_again: false,
         }
     }
 
@@ -54,7 +54,7 @@ impl Copies {
 
     /// Queries the peers that are new or due. Call it every [`RETRY_DELAY_MIN`].
     pub(crate) fn query_peers(&mut self, shard: &mut Shard, now: Time, output: &mut Output) {
-        self.do_peers_confirm = shard.wire_level() >= LEVEL_24;
+        self.peers_answer_again = shard.wire_level() >= LEVEL_24;
         self.queried.retain(|peer, _| shard.gossip.peers().live(*peer).is_some());
         let unconfirmed =
             shard.peers().filter(|peer| !self.holders.contains(peer) && shard.halted().is_none());
@@ -91,7 +91,7 @@ impl Copies {
     pub(crate) fn on_reply(&mut self, reply: &Reply) {
         match *reply {
             Reply::Answer { peer, covers: true, .. } => self.holders.extend([peer]),
-            Reply::Answer { peer, .. } if self.do_peers_confirm => {
+            Reply::Answer { peer, .. } if self.peers_answer_again => {
                 // The peer will answer again by itself, so query it only rarely.
                 self.queried.entry(peer).and_modify(|(_, delay)| *delay = RETRY_DELAY_MAX);
             }

@@ -224,20 +224,22 @@ impl Shard {
         // no longer deliver those deletes. It must also still have every dot that it has reported earlier. Otherwise
         // its clearance is `Behind`, and it has to join a full copy. A node that waits for a full copy itself skips
         // this check.
-        let is_covered = self.gossip.awaits_full_copy(&self.state, peer)
+        let has_required_dots = self.gossip.awaits_full_copy(&self.state, peer)
             || self.collection.is_covered_by(&self.state, peer, origin, peer_vector);
         if !self.roster.has_ended(peer, handshake.incarnation)
-            && (is_covered || handshake.filling)
+            && (has_required_dots || handshake.filling)
             && let Some(entry) = handshake.entry.take()
         {
             self.writer().merge_roster_entry(peer, origin, entry, output);
         }
         self.read_clocks(now);
-        let clearance = self.roster.clearance(peer, origin, &handshake, is_covered);
+        let clearance = self.roster.clearance(peer, origin, &handshake, has_required_dots);
         // Note the peer's vector as the state that this node has to catch up with.
         self.gossip.record_target(&self.state, peer, &handshake, clearance);
-        if let Some(has_enrolled) = self.on_own_clearance(now, peer, epoch, &handshake, output) {
-            handshake.asks |= has_enrolled;
+        if let Some(has_rewritten_entry) =
+            self.on_own_clearance(now, peer, epoch, &handshake, output)
+        {
+            handshake.asks |= has_rewritten_entry;
             let vector = &handshake.digest.0;
             // The two vectors can be compared dot by dot only in the same epoch and after the same fold, which a
             // vector's `marker` identifies.
@@ -388,11 +390,16 @@ impl Shard {
     ///
     /// Returns `false`, and changes nothing, if it is too soon for another incarnation or this node is leaving the
     /// cluster.
-    pub(crate) fn renew_origin(&mut self, now: Time, after: u64, output: &mut Output) -> bool {
+    pub(crate) fn renew_origin(
+        &mut self,
+        now: Time,
+        known_incarnation: u64,
+        output: &mut Output,
+    ) -> bool {
         if self.roster.is_leaving() || !self.resync.may_renew_origin(now) {
             return false;
         }
-        self.writer().begin_incarnation(after, output);
+        self.writer().begin_incarnation(known_incarnation, output);
         output.events.push(Event::Renewed { origin: self.state.config().origin });
         self.gossip.close_all(&mut self.state, output);
         self.enroll_self(now, output);
@@ -448,10 +455,10 @@ impl Shard {
         &mut self,
         now: Time,
         reason: Distrust,
-        preferred: Option<NodeId>,
+        preferred_source: Option<NodeId>,
         output: &mut Output,
     ) -> bool {
-        if self.roster.is_leaving() || !self.resync.begin(now, reason, preferred) {
+        if self.roster.is_leaving() || !self.resync.begin(now, reason, preferred_source) {
             return false;
         }
         self.run_strong(now, StrongInput::StopFollowing, output);

@@ -102,7 +102,8 @@ impl Shard {
     /// leaves.
     pub(crate) fn knows_all_members(&self, now: Time) -> bool {
         // `alone_after` is set only for a node that may begin a cluster by itself if it finds no peer.
-        let may_be_alone = self.launched().is_some() && self.state.config().alone_after.is_some();
+        let expects_no_peers =
+            self.launched().is_some() && self.state.config().alone_after.is_some();
         // A switch names the members that take part (`fenced_with`), so the roster is complete once it lists them. The
         // node must not wait for the end of its start-up then: the new epoch keeps the wire level at which it begins,
         // so the level has to rise before that.
@@ -110,7 +111,9 @@ impl Shard {
         let is_switching = self.launched().is_some()
             && self.view().is_fenced()
             && self.hard_state().fenced_with.iter().all(is_listed);
-        (self.view().has_joined() || is_switching || may_be_alone && self.unready(now).is_none())
+        (self.view().has_joined()
+            || is_switching
+            || expects_no_peers && self.unready(now).is_none())
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
     }
@@ -246,9 +249,9 @@ impl Shard {
         let has_left = |peer| self.roster.member(peer).is_some_and(|it| it.state == State::Left);
         let is_lowest_and_linked =
             || self.roster.awaited().all(|(node, _)| node >= own && self.is_open_to(node));
-        let has_unsettled_peer =
+        let has_leaving_or_resyncing_peer =
             || self.peers().any(|peer| has_left(peer) || self.fills_itself(peer));
-        let holds_base = || {
+        let has_strong_epoch_base = || {
             ledger
                 .opened
                 .as_ref()
@@ -259,8 +262,8 @@ impl Shard {
             || self.is_switching() || self.is_recovering() || self.hard_state().is_superseded();
         self.wire_level() >= LEVEL_22
             && is_lowest_and_linked()
-            && !has_unsettled_peer()
-            && holds_base()
+            && !has_leaving_or_resyncing_peer()
+            && has_strong_epoch_base()
             && ledger.is_ready(self.state.vector())
             && self.state.may(Duty::Upkeep)
             && !is_leaving_or_joining()
@@ -286,10 +289,10 @@ impl Shard {
         let latest = nodes.iter().copied().max_by_key(recency);
         // In a partitioned cluster, a node with a data directory that is down may return with data. A newcomer does not
         // replace it, although the control shard is always in strong mode.
-        let keeps_absent =
+        let keeps_absent_voters =
             self.state.config().shard == ShardId::CONTROL && self.state.has_journal();
         if nodes.is_empty()
-            && !keeps_absent
+            && !keeps_absent_voters
             && startup.is_new()
             && self.is_strong_mode()
             && voters::reaches_voter_majority(self.view())

@@ -146,10 +146,10 @@ impl World {
     /// Makes one write of these cells at a node, and adds them to `written`.
     fn write(&mut self, node: usize, cells: &[(u8, u8, bool)], output: &mut Output) {
         let shard = &mut self.shards[node];
-        let names: BTreeMap<(u8, u8), bool> =
+        let distinct_cells: BTreeMap<(u8, u8), bool> =
             cells.iter().map(|(key, field, is_deleted)| ((*key, *field), *is_deleted)).collect();
         let value = shard.state.last_dot().seq.to_le_bytes();
-        let cells: Vec<CellWrite> = names
+        let cells: Vec<CellWrite> = distinct_cells
             .into_iter()
             .map(|((key, field), is_deleted)| {
                 let key = Key::from(&[key][..]);

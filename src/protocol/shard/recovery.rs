@@ -57,7 +57,7 @@ pub struct Recovery {
     epoch: Epoch,
     /// The highest Lamport counter that was reserved by a `Ceiling` record. No stamp of the last incarnation exceeds
     /// it.
-    ceiling: Lamport,
+    lamport_ceiling: Lamport,
     /// The `Begin` record with the highest incarnation number.
     begin_record: Option<Begin>,
     /// All incarnations in the records, oldest first.
@@ -65,14 +65,14 @@ pub struct Recovery {
     shut_down_cleanly: bool,
     horizon: VersionVector,
     /// The greatest stamp of a tombstone.
-    last_delete: Option<Stamp>,
+    greatest_tombstone_stamp: Option<Stamp>,
     /// The state from before an `Emptied` record, until the matching `Resynced` record is read.
     stashed: Option<Box<StashedState>>,
     hash_seed: u64,
     /// Whether part of the records was lost.
     is_damaged: bool,
     /// Whether records of the replicated log, which include this node's votes, are missing.
-    has_log_holes: bool,
+    lacks_log_records: bool,
     hard_state: HardState,
     /// The number of the last record of the replicated log.
     last_log_record: u64,
@@ -127,16 +127,16 @@ impl Recovery {
             vector: VersionVector::default(),
             lamport: Lamport(0),
             epoch: Epoch(0),
-            ceiling: Lamport(0),
+            lamport_ceiling: Lamport(0),
             begin_record: None,
             incarnations: Vec::new(),
             shut_down_cleanly: false,
             horizon: VersionVector::default(),
-            last_delete: None,
+            greatest_tombstone_stamp: None,
             stashed: None,
             hash_seed,
             is_damaged: false,
-            has_log_holes: false,
+            lacks_log_records: false,
             hard_state: HardState::default(),
             last_log_record: 0,
             log_records: Vec::new(),
@@ -150,7 +150,7 @@ impl Recovery {
     /// peer that can supply the rest. A voter no longer knows its earlier votes, so it rejoins under a new voter id.
     pub fn doubt(&mut self) {
         self.is_damaged = true;
-        self.has_log_holes = true;
+        self.lacks_log_records = true;
     }
 
     /// How many cells have been found so far.
@@ -222,24 +222,32 @@ impl Recovery {
                 }
             }
             Record::End => self.shut_down_cleanly = true,
-            Record::Ceiling(ceiling) => self.ceiling = self.ceiling.max(ceiling),
+            Record::Ceiling(lamport_ceiling) => {
+                self.lamport_ceiling = self.lamport_ceiling.max(lamport_ceiling)
+            }
             Record::Counter(counter) => self.lamport = self.lamport.max(counter),
             // A `Cell` won its merge when it was recorded, and a `Lost` cell did not.
             Record::Cell(cell) => {
-                self.mark_dots(&cell);
-                self.collect_tombstones_over(&cell);
+                self.add_dots_to_vector(&cell);
+                self.collect_tombstones_that_beat(&cell);
                 let RecordedCell {
                     stamp, seq, cell: CellWrite { key, field, content, seen }, ..
                 } = cell;
-                let is_last = !matches!(next, Some(Record::Cell(next)) if next.cell.key == key);
-                self.store.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last);
+                let is_last_of_key =
+                    !matches!(next, Some(Record::Cell(next)) if next.cell.key == key);
+                self.store.merge_cell(
+                    &key,
+                    &field,
+                    NewCell { stamp, seq, content, seen },
+                    is_last_of_key,
+                );
             }
             Record::Lost(cell) => {
-                self.mark_dots(&cell);
+                self.add_dots_to_vector(&cell);
                 self.store.merge_loser(cell.stamp, cell.seq, cell.cell);
             }
             Record::Repaired(cell) => {
-                self.mark_dots(&cell);
+                self.add_dots_to_vector(&cell);
                 self.store.repair(cell.stamp, cell.seq, &cell.cell);
             }
             Record::Cells(run) => {
@@ -260,10 +268,11 @@ impl Recovery {
             // A `Group` record has records of the consensus library, and the number of the last one. Skip it if it was
             // replayed already, because it is in both the snapshot and the journal after it.
             Record::Group(number, ..) if number <= self.last_log_record => {}
-            Record::Group(number, replace, records) => {
-                self.has_log_holes |= !replace && number != self.last_log_record + 1;
+            Record::Group(number, replaces_earlier_records, records) => {
+                self.lacks_log_records |=
+                    !replaces_earlier_records && number != self.last_log_record + 1;
                 self.last_log_record = number;
-                if replace {
+                if replaces_earlier_records {
                     self.log_records.clear();
                 }
                 self.log_records.extend(records);
@@ -285,11 +294,15 @@ impl Recovery {
     /// Suppose that a tombstone was journaled and later collected, and that a cell with a lower stamp then arrived and
     /// was stored. The journal has no record that removes the tombstone, so in the replay the cell would lose to it. A
     /// tombstone counts as collected if its dot is in the horizon, or in the record of the last fold.
-    fn collect_tombstones_over(&mut self, RecordedCell { stamp, seq, cell, .. }: &RecordedCell) {
-        let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
+    fn collect_tombstones_that_beat(
+        &mut self,
+        RecordedCell { stamp, seq, cell, .. }: &RecordedCell,
+    ) {
+        let stamp_to_beat =
+            role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
         // `role::floor` is the cell's own stamp, or for a count the stamp at which it started. Search only if some
         // tombstone has a greater stamp.
-        if self.last_delete > Some(floor) {
+        if self.greatest_tombstone_stamp > Some(stamp_to_beat) {
             for dot in self.store.covering_tombstones(*stamp, *seq, cell) {
                 let is_folded =
                     || self.store.fold_record(self.vector.marker()).is_some_and(|it| it.holds(dot));
@@ -303,7 +316,7 @@ impl Recovery {
 
     fn observe_tombstone(&mut self, stamp: Stamp, cell: &CellWrite) {
         if cell.content.value().is_none() {
-            self.last_delete = self.last_delete.max(Some(stamp));
+            self.greatest_tombstone_stamp = self.greatest_tombstone_stamp.max(Some(stamp));
         }
     }
 
@@ -341,7 +354,7 @@ impl Recovery {
 
     /// Adds a cell's dot to the vector, and the dots just before it that were earlier versions of the same cell.
     /// `cell.covers` is their number.
-    fn mark_dots(&mut self, cell: &RecordedCell) {
+    fn add_dots_to_vector(&mut self, cell: &RecordedCell) {
         let first = cell.seq - u64::from(cell.covers);
         self.vector.insert_all(cell.stamp.origin, first, cell.seq);
         self.observe_stamp(cell.stamp);
@@ -352,8 +365,8 @@ impl Recovery {
         self.vector.insert(Dot { origin: stamp.origin, seq });
         self.observe_stamp(stamp);
         self.observe_tombstone(stamp, &kept.cell);
-        let is_last = next.is_none_or(|next| next.cell.key != kept.cell.key);
-        self.store.restore(kept, is_last);
+        let is_last_of_key = next.is_none_or(|next| next.cell.key != kept.cell.key);
+        self.store.restore(kept, is_last_of_key);
     }
 
     fn observe_stamp(&mut self, stamp: Stamp) {
@@ -366,12 +379,12 @@ impl Recovery {
     /// records were lost. The node's roster entry supplies origins from before the last snapshot.
     fn record_own_writes(&mut self, config: &Config) {
         let roster = Roster::load(config, &self.store);
-        let enrolled = roster.member(config.node).into_iter().flat_map(|member| {
+        let origins_in_roster = roster.member(config.node).into_iter().flat_map(|member| {
             member.former.iter().map(|former| former.origin).chain([member.origin])
         });
-        let recorded =
+        let origins_in_journal =
             self.incarnations.iter().map(|incarnation| Origin::of(config.node, *incarnation));
-        for origin in enrolled.chain(recorded).filter(|_| !self.is_damaged) {
+        for origin in origins_in_roster.chain(origins_in_journal).filter(|_| !self.is_damaged) {
             if let Some(held) = self.vector.origin(origin) {
                 self.store.record_own_writes(Dot { origin, seq: held.dense() });
             }
@@ -389,7 +402,7 @@ impl Recovery {
             random,
         );
         if !self.shut_down_cleanly {
-            self.lamport = self.lamport.max(self.ceiling);
+            self.lamport = self.lamport.max(self.lamport_ceiling);
         }
         config.origin = Origin::of(config.node, incarnation);
         config.incarnation = incarnation;
@@ -460,7 +473,7 @@ impl Recovery {
     /// voters.
     fn repair_hard_state(&mut self, append: &mut Append) {
         let hard_state = &mut self.hard_state;
-        if self.has_log_holes && hard_state.votes() {
+        if self.lacks_log_records && hard_state.votes() {
             // The voter does not know how it has voted, so it could contradict itself.
             hard_state.forget_voter();
             // It may also have missed the effects of slots that it counts as applied. Reset that count, so that any

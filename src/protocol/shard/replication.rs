@@ -72,17 +72,17 @@ impl Shard {
         }
         // Take out the writes that this replica accepts only from the log. `refused` gets their dots.
         let mut refused = Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
-        let load = load_of(&writes);
+        let chunk_size = load_of(&writes);
         // If this round is a repair, compare the writes with the local cells.
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
-        let has_log = self.is_strong_mode();
+        let is_strong_mode = self.is_strong_mode();
         // The sender may have collected a tombstone that this replica still stores, and now send a cell that the
         // tombstone would supersede. That cell has survived at the sender, so it must survive here too.
         // `forget_deletes` collects such tombstones first, which can raise this replica's horizon.
         let has_horizon_risen = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
         // In experiments with a gossip topology, a node passes new writes on to its neighbours. In eventual mode it may
         // do so for a delta of one chunk too, as for a push.
-        let may_forward = chunk.is_only() && !has_log;
+        let may_forward = chunk.is_only() && !is_strong_mode;
         let Some(merged) = self.writer().receive(peer, Carrier::Round, writes, may_forward, output)
         else {
             return;
@@ -96,12 +96,12 @@ impl Shard {
             self.gossip.receive_digest(&mut self.state, now, peer_round, digest, interest, output);
         }
         let complete =
-            self.gossip.track_chunk(&self.state, peer_round, chunk, load, new_writes, output);
+            self.gossip.track_chunk(&self.state, peer_round, chunk, chunk_size, new_writes, output);
         self.gossip.record_refused(peer, round, &refused);
         if let Some((captured, delta)) = complete {
-            let unapplied =
+            let unapplied_log_dots =
                 Log::log_dots_to_await(&self.state, self.strong.hard_state(), &captured.vector);
-            if !unapplied.is_empty() {
+            if !unapplied_log_dots.is_empty() {
                 self.run_strong(now, StrongInput::PeerAhead, output);
             } else if !self.state.has_all(&refused) {
                 // The sender is not ahead in the log, and yet this replica still lacks writes that it has refused.
@@ -110,7 +110,7 @@ impl Shard {
             }
             // Merging the sender's vector now would claim dots whose cells this replica does not have: those that it
             // has refused, and those of log entries that it has not applied. So the merge waits until it has them all.
-            refused.merge(&unapplied);
+            refused.merge(&unapplied_log_dots);
             if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
                 self.gossip.merge_vector_after(
                     &mut self.state,
@@ -149,7 +149,7 @@ impl Shard {
         {
             return self.gossip.on_violation(&mut self.state, peer, violation, output);
         }
-        let (load, count) = (load_of(&writes), writes.len());
+        let (chunk_size, count) = (load_of(&writes), writes.len());
         let Some(copy) = self.resync.copy_for_round(&self.state, &self.gossip, round, output)
         else {
             return;
@@ -157,12 +157,13 @@ impl Shard {
         // Usually the writes are set aside until the copy is complete. A replica that began without data merges them as
         // they arrive instead, and `add` returns those. Clients must not read that partial store, so the replica
         // publishes its state, which says that it is catching up, before it merges.
-        let streamed = copy.add(&self.state, writes);
+        let to_merge_now = copy.add(&self.state, writes);
         self.publish_state();
         let may_forward = false;
-        self.writer().receive(peer, Carrier::Round, streamed, may_forward, output);
+        self.writer().receive(peer, Carrier::Round, to_merge_now, may_forward, output);
         let peer_round = PeerRound { peer, round };
-        let complete = self.gossip.track_chunk(&self.state, peer_round, chunk, load, count, output);
+        let complete =
+            self.gossip.track_chunk(&self.state, peer_round, chunk, chunk_size, count, output);
         let Some((captured, delta)) = complete else { return };
         let copy = self.resync.take_copy();
         if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {

@@ -268,7 +268,7 @@ fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
 /// `SetAll` writes a repeated key only once, and `Delete` skips repeated and absent keys. The two requests therefore
 /// use three dots in total.
 #[test]
-fn a_batch_and_a_deletion_are_one_write_each() {
+fn set_all_and_delete_are_one_write_each() {
     let mut cluster = Cluster::new(2, |_| ());
     let pairs: [(&[u8], &[u8]); 3] = [(b"a", b"1"), (b"b", b"2"), (b"a", b"3")];
     cluster.handle(0, Input::Request(Token(1), Request::SetAll(&pairs)));
@@ -284,7 +284,7 @@ fn a_batch_and_a_deletion_are_one_write_each() {
 }
 
 #[test]
-fn a_batch_pushes_only_the_last_of_consecutive_writes_to_a_key() {
+fn one_output_pushes_only_the_last_of_consecutive_writes_to_a_key() {
     let mut cluster = Cluster::new(2, |_| ());
     let mut output = Output::default();
     for (key, value) in [("a", "1"), ("a", "2"), ("b", "3"), ("a", "4"), ("a", "5"), ("a", "6")] {
@@ -552,9 +552,9 @@ fn a_node_that_left_rejoins_only_on_request() {
     assert_eq!(reply, Some(Reply::Nothing));
     cluster.handle(0, Input::Request(Token(0), Request::Leave));
     let origin = cluster.shards[0].state.config().origin;
-    let written =
+    let last_own_seq =
         |cluster: &Cluster| cluster.shards[0].vector().origin(origin).map(Intervals::last);
-    let last = written(&cluster);
+    let last = last_own_seq(&cluster);
     for round in 0..30 {
         cluster.set(1 + round % 2, &format!("k{round}"), "v");
         cluster.deliver();
@@ -568,7 +568,7 @@ fn a_node_that_left_rejoins_only_on_request() {
     }
     assert_eq!(states(&cluster), [Some(State::Left); 3]);
     assert_eq!(cluster.shards[0].state.config().origin, origin);
-    assert_eq!(written(&cluster), last, "the node announces its leaving only once");
+    assert_eq!(last_own_seq(&cluster), last, "the node announces its leaving only once");
     // A node that has left also ignores `Rebuild`, the request for a resync.
     let reply = cluster.handle(0, Input::Request(Token(0), Request::Rebuild));
     assert_eq!(reply, Some(Reply::Nothing));
@@ -613,16 +613,16 @@ fn a_single_chunk_delta_bypasses_the_exchange_limit() {
     }
     // Each peer only wants to receive a delta.
     let interest = Interest { take: true, give: false };
-    let mut replies_to_digest = |peer: u128, held| {
+    let mut replies_to_digest = |peer: u128, peer_vector| {
         let round = RoundId(peer as u64);
-        let message = Message::Digest { round, digest: Digest(held), wish: interest };
+        let message = Message::Digest { round, digest: Digest(peer_vector), wish: interest };
         cluster.in_flight.clear();
         cluster.handle(0, Input::Message(NodeId(peer), envelope_for(1, message)));
         cluster.in_flight.len()
     };
     assert!(
         (10..18).all(|peer| replies_to_digest(peer, vector_of(&[])) == 1),
-        "each peer gets a reply, which it may decline"
+        "each of 8 peers gets a first chunk"
     );
     assert_eq!(replies_to_digest(18, vector_of(&[])), 0, "the limit on deltas is reached");
     let nearly_all: Vec<_> = (1..50).map(|seq| (1, seq)).collect();
@@ -702,10 +702,10 @@ fn a_stalled_sender_does_not_block_catch_up() {
         let index =
             cluster.shards.iter().position(|shard| shard.state.config().node == to).unwrap();
         // Only the first chunk of a long delta has a `load`, which is the delta's estimated size.
-        let begins =
+        let begins_long_delta =
             matches!(&envelope.message, Message::Delta { chunk, .. } if chunk.load.is_some());
         cluster.handle(index, Input::Message(from, envelope));
-        if begins {
+        if begins_long_delta {
             break from;
         }
     };

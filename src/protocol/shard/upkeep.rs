@@ -72,11 +72,13 @@ impl Shard {
         // A reading that came over a slow link looks older than the peer's clock really is, because of its time in
         // transit. So a reading that is behind this node's clock is moved towards it, by at most half the `slack`. The
         // slack is the part of the slowest link's round trip above 250 ms.
-        let latency_millis = self.gossip.peers().slack.times(1, now).as_millis() as u64 / 2;
+        let correction_max_millis = self.gossip.peers().slack.times(1, now).as_millis() as u64 / 2;
         let readings =
             self.roster.actives().filter_map(|(node, _)| self.strong.log().clock_of(now, node));
         let others = readings
-            .map(|reading| own.clamp(reading, WallTime(reading.0.saturating_add(latency_millis))))
+            .map(|reading| {
+                own.clamp(reading, WallTime(reading.0.saturating_add(correction_max_millis)))
+            })
             .collect();
         self.state.update_hybrid(now, others);
     }
