@@ -419,14 +419,14 @@ impl Replicated {
     /// ever will.
     pub(crate) fn hold_superseded(&mut self, superseded: &Seen, output: &mut Output) {
         let without_dropped_origins = superseded.without(|origin| self.has_dropped(origin));
-        let held = hold_superseded(
+        let new_dots = hold_superseded(
             without_dropped_origins.as_ref().unwrap_or(superseded),
             self.config.origin,
             self.lamport,
             &mut self.vector,
         );
-        if !held.is_empty() && self.has_journal() {
-            output.append.held(&held);
+        if !new_dots.is_empty() && self.has_journal() {
+            output.append.held(&new_dots);
         }
     }
 }
@@ -441,15 +441,15 @@ pub(crate) fn hold_superseded(
     lamport: Lamport,
     vector: &mut VersionVector,
 ) -> VersionVector {
-    let mut held = VersionVector::default();
+    let mut new_dots = VersionVector::default();
     for dot in superseded.iter() {
         let is_plausible = dot.seq <= lamport.0 && dot.origin != origin;
         let has_room = vector.leaves_room_for(dot.origin, (dot.seq, dot.seq));
         if is_plausible && has_room && vector.insert(dot) {
-            held.insert(dot);
+            new_dots.insert(dot);
         }
     }
-    held
+    new_dots
 }
 
 /// How many notices may wait. The server takes them after every input, but other code that drives a shard may never do

@@ -145,13 +145,14 @@ impl Replicated {
     pub(crate) fn record_surviving_keys(
         &mut self,
         removed: Vec<(Key, Stamp)>,
-        kept: &VersionVector,
+        unseen_by_peer: &VersionVector,
         output: &mut Output,
     ) {
         for (key, loser) in removed {
-            let unseen = self.store.dots_at(&key).into_iter().filter(|dot| kept.contains(*dot));
-            if self.store.live_dots(&key).into_iter().all(|dot| kept.contains(dot))
-                && let Some(winner) = unseen.filter_map(|dot| self.store.stamp(dot)).max()
+            let unseen_dots =
+                self.store.dots_at(&key).into_iter().filter(|dot| unseen_by_peer.contains(*dot));
+            if self.store.live_dots(&key).into_iter().all(|dot| unseen_by_peer.contains(dot))
+                && let Some(winner) = unseen_dots.filter_map(|dot| self.store.stamp(dot)).max()
             {
                 self.record_conflict(key, Field::whole_key(), winner, loser, output);
             }
