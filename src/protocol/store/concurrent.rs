@@ -171,7 +171,7 @@ fn oldest_conflict<'a>(
 ) -> Option<Loser> {
     let (new_field, new_cell) = new;
     // Returns the role of a live element, which gives its Redis type, and `None` for any other cell.
-    let type_of = |(field, cell): (&[u8], &Cell)| {
+    let element_role = |(field, cell): (&[u8], &Cell)| {
         Some(Role::of(field))
             .filter(|role| cell.is_live() && VALUE_ROLES.contains(role) && !field.is_empty())
     };
@@ -185,14 +185,14 @@ fn oldest_conflict<'a>(
                 _ => role != Role::Other,
             })
         } else {
-            type_of(new).is_some_and(|new_role| new_role != role)
+            element_role(new).is_some_and(|new_role| new_role != role)
         }
     };
     // Rule 3: another writer's value of another type, with a higher stamp, was here first.
     let hides_new = |(field, cell): (&[u8], &Cell)| {
         cell.stamp() > new_cell.stamp()
             && cell.stamp().origin != new_cell.stamp().origin
-            && type_of((field, cell)).is_some_and(differs_from_new_type)
+            && element_role((field, cell)).is_some_and(differs_from_new_type)
     };
     let conflicting = cells
         .filter(|&(field, cell)| indexes.are_concurrent(cell, new_cell) || hides_new((field, cell)))
@@ -259,12 +259,12 @@ impl Store {
         };
         // Returns the cell with this dot if it belongs to `key`. The dot index gives the number of the cell's key
         // (`slot`), and the cell's position in that key (`place`).
-        let in_key = |dot| {
+        let cell_in_key = |dot| {
             let location =
                 self.indexes.index.location(dot).filter(|location| location.slot == entry.slot)?;
             entry.find(dot, location.place)
         };
-        oldest_conflict(own_dots.into_iter().filter_map(in_key), new, &self.indexes)
+        oldest_conflict(own_dots.into_iter().filter_map(cell_in_key), new, &self.indexes)
     }
 
     /// Returns the dots of the cells that this replica wrote with stamps above `stamp`, in any key. Returns `None` if

@@ -20,7 +20,7 @@ pub(in crate::protocol) struct Draft(Form);
 
 enum Form {
     /// A key with fields, packed into one byte string (see `record`), and a scratch buffer for editing it.
-    Table(Vec<u8>, Packer),
+    Packed(Vec<u8>, Packer),
     Unpacked(Entry),
 }
 
@@ -37,7 +37,7 @@ impl Reader {
         Draft(match guard.stored() {
             // A record with a single whole-key cell cannot be edited in place, so it is unpacked too.
             Stored::Packed(raw, _) if raw.single().is_none() => {
-                Form::Table(raw.0.to_vec(), Packer::default())
+                Form::Packed(raw.0.to_vec(), Packer::default())
             }
             _ => Form::Unpacked(guard.unpacked().into_owned()),
         })
@@ -47,17 +47,17 @@ impl Reader {
 impl Draft {
     /// Stages a write by `origin`, which overwrites the cell at `field`.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
-        if let Form::Table(bytes, scratch) = &mut self.0 {
-            let (mut table, name) = (Editor::open(bytes, scratch), SplitField::of(&field));
-            let (found, cell) = (table.record().search(&name), CellRef::staged(&content, origin));
-            if !field.is_whole_key() && table.admits(found, &name, cell) {
+        if let Form::Packed(bytes, scratch) = &mut self.0 {
+            let (mut editor, name) = (Editor::open(bytes, scratch), SplitField::of(&field));
+            let (found, cell) = (editor.record().search(&name), CellRef::staged(&content, origin));
+            if !field.is_whole_key() && editor.admits(found, &name, cell) {
                 // The copy is never merged with anything, so its cells need no causal context.
                 let empty_context = &Seen::default();
-                return table.put(found, &name, cell, [empty_context; 2]);
+                return editor.put(found, &name, cell, [empty_context; 2]);
             }
             // The write does not fit the packed form. `unpack` takes the key's number in the store, but this copy is in
             // no store, so any number will do.
-            self.0 = Form::Unpacked(table.record().unpack(Slot(0)));
+            self.0 = Form::Unpacked(editor.record().unpack(Slot(0)));
         }
         if let Form::Unpacked(entry) = &mut self.0 {
             entry.stage(field, content, origin);
@@ -71,7 +71,7 @@ impl Draft {
         read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> T {
         let view = match &self.0 {
-            Form::Table(bytes, _) => View::Packed(RawRecord(bytes).open()),
+            Form::Packed(bytes, _) => View::Packed(RawRecord(bytes).open()),
             Form::Unpacked(entry) => View::Unpacked(entry),
         };
         read(VisibleKey::of(Some(&view), now))

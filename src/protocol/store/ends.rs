@@ -247,14 +247,14 @@ mod tests {
     ///
     /// The kinds are: 0 and 1 an end marker, 2 the whole-key cell, 3 the deadline, 4 a count, 5 a set member, 6 a list
     /// element, and above that a hash field.
-    type Step = (u8, u8, u8, bool, u64, u64);
+    type CellSpec = (u8, u8, u8, bool, u64, u64);
 
     /// Builds the writes of three origins. An origin never forgets an expiry that it knew of. A set removal targets
     /// another origin's add, which the remover has seen.
-    fn history(steps: &[Step]) -> Vec<(Stamp, u64, CellWrite)> {
+    fn history(specs: &[CellSpec]) -> Vec<(Stamp, u64, CellWrite)> {
         // Each origin's last sequence number, Lamport counter and known expiry.
         let mut last = BTreeMap::<Origin, (u64, u64, u64)>::new();
-        let steps = steps.iter().map(|(origin, kind, name, is_live, jump, known)| {
+        let specs = specs.iter().map(|(origin, kind, name, is_live, jump, known)| {
             let origin = Origin(u64::from(*origin));
             let owner = Origin((origin.0 + 1) % 3);
             let (owner_seq, owner_lamport, owner_expiry) =
@@ -292,7 +292,7 @@ mod tests {
             let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(*lamport), origin };
             (stamp, *seq, CellWrite { key: Key::from("k"), field, content, seen })
         });
-        steps.collect()
+        specs.collect()
     }
 
     /// Returns the stored cells except set removals, each with its stamp, its dot and whether it is live.
@@ -312,11 +312,11 @@ mod tests {
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn end_markers_merge_the_same_in_any_order(
-            steps in proptest::collection::vec(
+            specs in proptest::collection::vec(
                 (0..3u8, 0..9u8, 0..2u8, any::<bool>(), 0..6u64, 0..4u64), 1..14),
             order in any::<u64>(),
         ) {
-            let history = history(&steps);
+            let history = history(&specs);
             let mut other = history.clone();
             fastrand::Rng::with_seed(order).shuffle(&mut other);
             let stores = [history, other].each_ref().map(store_from);

@@ -402,19 +402,19 @@ impl Entry {
 
     /// Whether `new` would lose to a stored cell.
     pub(super) fn beats(&self, key: &Key, field: &[u8], new: &Cell) -> bool {
-        self.beats_by(key, field, new, |_| true)
+        self.has_cell_that_beats(key, field, new, |_| true)
     }
 
     /// Whether the stored cell at `dot` would beat `new`, or turn it into a tombstone.
     pub(super) fn covers(&self, key: &Key, field: &[u8], new: &Cell, dot: Dot) -> bool {
         let is_match = |other| other == dot;
-        self.beats_by(key, field, new, is_match)
+        self.has_cell_that_beats(key, field, new, is_match)
             || (field.is_empty()
                 && self.has_covering_end_marker(new.seen().expired_until(), new.stamp(), is_match))
     }
 
     /// Whether `new` would lose to one of the stored cells whose dots `is_eligible` accepts.
-    fn beats_by(
+    fn has_cell_that_beats(
         &self,
         key: &Key,
         field: &[u8],

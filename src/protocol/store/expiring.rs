@@ -62,7 +62,7 @@ impl KeyStateBefore {
     /// Returns the key's new hash sum. Only this key has changed, so its sum has changed by as much as the store's
     /// fingerprint, which is now `fingerprint`.
     #[inline]
-    fn sum_after(&self, fingerprint: Fingerprint) -> Option<Fingerprint> {
+    fn hash_sum_after(&self, fingerprint: Fingerprint) -> Option<Fingerprint> {
         Some(self.hash_sum?.plus(Fingerprint(fingerprint.0.wrapping_sub(self.fingerprint.0))))
     }
 
@@ -84,7 +84,7 @@ impl View<'_> {
     }
 
     /// Returns the greatest stamp of the key's cells, or `None` unless the key is in the set `purgeable`.
-    fn purgeable(&self, purgeable: &Purgeable) -> Option<Stamp> {
+    fn last_stamp_if_purgeable(&self, purgeable: &Purgeable) -> Option<Stamp> {
         let is_purgeable = self.deadline()? <= purgeable.until.0 && self.is_within(&purgeable.dots);
         if is_purgeable { self.cells().map(|cell| cell.stamp()).max() } else { None }
     }
@@ -114,7 +114,7 @@ impl Indexes {
         }
         if let Some(fields) = &entry.fields {
             let hash_sum =
-                before.sum_after(self.fingerprint).unwrap_or_else(|| entry.recompute_sum());
+                before.hash_sum_after(self.fingerprint).unwrap_or_else(|| entry.recompute_sum());
             let is_fold_candidate =
                 fields.is_fold_candidate || self.register_if_foldable(&entry.view(), entry.slot);
             let fields = entry.fields.get_or_insert_default();
@@ -127,17 +127,17 @@ impl Indexes {
     #[inline]
     pub(super) fn reindex_packed_key(
         &mut self,
-        table: &mut Editor<'_>,
+        editor: &mut Editor<'_>,
         slot: Slot,
         before: KeyStateBefore,
     ) {
-        table.set_sum(before.sum_after(self.fingerprint).unwrap_or_default());
-        let record = table.record();
+        editor.set_sum(before.hash_sum_after(self.fingerprint).unwrap_or_default());
+        let record = editor.record();
         self.recount(&View::Packed(record), slot, before);
         if !record.header.is_fold_candidate
             && self.register_if_foldable(&View::Packed(record), slot)
         {
-            table.set_fold_candidate();
+            editor.set_fold_candidate();
         }
     }
 
@@ -261,7 +261,7 @@ impl Store {
         key: &[u8],
         purgeable: &Purgeable,
     ) -> Option<Stamp> {
-        self.map.get(key)?.view().purgeable(purgeable)
+        self.map.get(key)?.view().last_stamp_if_purgeable(purgeable)
     }
 
     /// Whether `member` has declared the key purgeable. If so, that member drops the key's old cells before it merges a
@@ -300,17 +300,18 @@ impl Store {
 
     /// Purges the key's cells with stamps up to `last_stamp`. Their dots are added to `Indexes::displaced`, like those
     /// of cells that a merge has replaced.
-    pub(in crate::protocol) fn purge(&mut self, key: &Key, last: Stamp) {
+    pub(in crate::protocol) fn purge(&mut self, key: &Key, last_stamp: Stamp) {
         let mut entry = self.map.lock_unpacked(&mut self.slots, key);
         let before = KeyStateBefore::capture(&entry.view(), entry.slot, &self.indexes);
         let Entry { whole, fields, .. } = &mut *entry;
         // If all of the key's fields go, drop them together, which saves hashing each. The loop below drops the rest.
-        let all_fields = fields
-            .take_if(|fields| fields.can_drop_in_bulk(key, &self.indexes, |stamp| stamp <= last));
+        let all_fields = fields.take_if(|fields| {
+            fields.can_drop_in_bulk(key, &self.indexes, |stamp| stamp <= last_stamp)
+        });
         if let Some(all_fields) = all_fields {
             self.indexes.displace_all(key, *all_fields, whole.as_ref(), |_, _, _| ());
         }
-        let old = entry.cells().filter(|(_, cell)| cell.stamp() <= last);
+        let old = entry.cells().filter(|(_, cell)| cell.stamp() <= last_stamp);
         let old: Vec<Field> = old.map(|(field, _)| Field::new(field)).collect();
         for field in old {
             if let Some(cell) = entry.take(&field, &mut self.indexes.index) {

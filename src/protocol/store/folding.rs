@@ -63,7 +63,7 @@ impl Store {
         dots: &'a VersionVector,
     ) -> impl Iterator<Item = (Stamp, CellWrite)> {
         dots.iter()
-            .flat_map(|(origin, held)| self.cells_by(origin, held))
+            .flat_map(|(origin, seqs)| self.cells_by(origin, seqs))
             .map(|(stamp, _, cell)| (stamp, cell))
     }
 

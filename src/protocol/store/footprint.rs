@@ -13,44 +13,45 @@ use super::view::View;
 use crate::protocol::model::role::Role;
 
 /// The overhead of a packed key, and of each of its fields, beyond names and values.
-const PACKED_KEY: usize = 54;
-const PACKED_FIELD: usize = 14;
+const PACKED_KEY_BYTES: usize = 54;
+const PACKED_FIELD_BYTES: usize = 14;
 /// The extra overhead of a packed key that has fields.
-const PACKED_FIELDS_EXTRA: usize = 28;
+const PACKED_FIELDS_EXTRA_BYTES: usize = 28;
 /// The fields of counts, set members and list elements contain an origin. A packed key omits it from each field name,
 /// so each such cell takes this much less.
-const OWNER_SAVING: usize = 12;
+const PACKED_ORIGIN_SAVING_BYTES: usize = 12;
 
 /// The overhead of an unpacked key, and of each of its fields.
-const UNPACKED_KEY: usize = 128;
-const UNPACKED_FIELD: usize = 108;
+const UNPACKED_KEY_BYTES: usize = 128;
+const UNPACKED_FIELD_BYTES: usize = 108;
 
 /// The overhead of a large key, which has hash tables, and of each of its fields.
-const LARGE_KEY: usize = 2_000;
-const LARGE_KEY_FIELD: usize = 80;
+const LARGE_KEY_BYTES: usize = 2_000;
+const LARGE_KEY_FIELD_BYTES: usize = 80;
 /// A set member in a large key takes this much less, because it has no value.
-const LARGE_SET_MEMBER_SAVING: usize = 30;
+const LARGE_SET_MEMBER_SAVING_BYTES: usize = 30;
 /// A list element in a large key takes this much more, because the sorted index stores its name a second time.
-const LARGE_LIST_ELEMENT_EXTRA: usize = 25;
+const LARGE_LIST_ELEMENT_EXTRA_BYTES: usize = 25;
 /// A key with more fields than this is estimated as large.
 pub(super) const LARGE_FIELDS: usize = 64;
 
 /// The size of an entry in the TTL index.
-const DEADLINE: usize = 48;
+const TTL_INDEX_ENTRY_BYTES: usize = 48;
 
 /// The overhead of a tombstone, beyond its key and field.
-const TOMBSTONE: usize = 88;
+const TOMBSTONE_BYTES: usize = 88;
 
 /// The approximate size of one origin's cell in a counter or a set member. A fold frees this much for each cell that it
 /// merges into another.
 pub(super) const PER_ORIGIN_CELL: usize = 112;
 
 /// The minimum size of a key with a TTL.
-pub(super) const EXPIRING_KEY_MIN: usize = PACKED_KEY + PACKED_FIELD + DEADLINE;
+pub(super) const EXPIRING_KEY_MIN: usize =
+    PACKED_KEY_BYTES + PACKED_FIELD_BYTES + TTL_INDEX_ENTRY_BYTES;
 
 /// Returns the memory that one tombstone takes.
 pub(super) fn tombstone(key: &[u8], field: &[u8]) -> usize {
-    TOMBSTONE + key.len() + field.len()
+    TOMBSTONE_BYTES + key.len() + field.len()
 }
 
 /// Returns the bytes of a live cell's field and value, or 0 for a tombstone.
@@ -62,7 +63,7 @@ pub(super) fn content(field: &[u8], cell: CellRef<'_>) -> usize {
 /// Returns the `structure` of a packed key that holds only a string.
 #[inline]
 pub(super) fn plain(key: &[u8]) -> usize {
-    PACKED_KEY + key.len()
+    PACKED_KEY_BYTES + key.len()
 }
 
 /// Returns the memory that a key's live cells take beyond their [`content`]. It runs in constant time.
@@ -74,15 +75,16 @@ pub(super) fn structure(view: &View<'_>) -> usize {
     let live = |role| view.fields().map_or(0, |it| it.live(role));
     let (live_fields, all_fields) =
         view.fields().map_or((0, 0), |fields| (fields.live_total(), fields.cells.len()));
-    let layout = if live_fields == 0 && view.string().is_none() {
+    let overhead = if live_fields == 0 && view.string().is_none() {
         return 0;
     } else if all_fields > LARGE_FIELDS {
-        LARGE_KEY + live_fields * LARGE_KEY_FIELD - LARGE_SET_MEMBER_SAVING * live(Role::Set)
-            + LARGE_LIST_ELEMENT_EXTRA * live(Role::List)
+        LARGE_KEY_BYTES + live_fields * LARGE_KEY_FIELD_BYTES
+            - LARGE_SET_MEMBER_SAVING_BYTES * live(Role::Set)
+            + LARGE_LIST_ELEMENT_EXTRA_BYTES * live(Role::List)
     } else {
-        UNPACKED_KEY + live_fields * UNPACKED_FIELD
+        UNPACKED_KEY_BYTES + live_fields * UNPACKED_FIELD_BYTES
     };
-    view.key().len() + layout + live(Role::Deadline) * DEADLINE
+    view.key().len() + overhead + live(Role::Deadline) * TTL_INDEX_ENTRY_BYTES
 }
 
 /// Like `structure`, for a packed key.
@@ -96,12 +98,16 @@ pub(super) fn packed(record: &Record<'_>) -> usize {
     if elements + deadlines == 0 {
         return if has_live_control(Role::Other) { plain(record.key) } else { 0 };
     }
-    let has_owners = matches!(record.header.role, Role::Count | Role::Set | Role::List);
-    let element = if has_owners { PACKED_FIELD - OWNER_SAVING } else { PACKED_FIELD };
+    let fields_name_origins = matches!(record.header.role, Role::Count | Role::Set | Role::List);
+    let element_overhead = if fields_name_origins {
+        PACKED_FIELD_BYTES - PACKED_ORIGIN_SAVING_BYTES
+    } else {
+        PACKED_FIELD_BYTES
+    };
     plain(record.key)
-        + PACKED_FIELDS_EXTRA
-        + elements * element
-        + deadlines * (PACKED_FIELD + DEADLINE)
+        + PACKED_FIELDS_EXTRA_BYTES
+        + elements * element_overhead
+        + deadlines * (PACKED_FIELD_BYTES + TTL_INDEX_ENTRY_BYTES)
 }
 
 /// Returns the total memory of a key's live cells.

@@ -49,13 +49,13 @@ impl Indexes {
         if field.is_empty() {
             is_plain
                 && locked.put_plain(new.as_cell_ref(), |old| {
-                    self.replace_plain(key, slot, old, new.as_cell_ref())
+                    self.account_plain_string(key, slot, old, new.as_cell_ref())
                 })
         } else if let Some(entry) = locked.unpacked_mut() {
             is_plain && self.overwrite_in_large_key(entry, field, new)
         } else {
-            locked.edit(is_last, |table| {
-                self.merge_packed(table, slot, (key, field), (new, absorbed_dots))
+            locked.edit(is_last, |editor| {
+                self.merge_packed(editor, slot, (key, field), (new, absorbed_dots))
             })
         }
     }
@@ -63,7 +63,7 @@ impl Indexes {
     /// Updates the indexes for a plain string that creates a key, or that replaces an earlier string of the same
     /// origin. Returns false for any other `old` string.
     #[inline]
-    fn replace_plain(
+    fn account_plain_string(
         &mut self,
         key: &Key,
         slot: Slot,
@@ -111,51 +111,58 @@ impl Indexes {
     #[inline]
     fn merge_packed(
         &mut self,
-        table: &mut Editor<'_>,
+        editor: &mut Editor<'_>,
         slot: Slot,
         (key, field): (&Key, &[u8]),
         (new, absorbed_dots): (&NewCell, &Seen),
     ) -> bool {
-        let (name, cell) = (SplitField::of(field), new.as_cell_ref());
-        table.prepare_for(name.role);
-        let record = table.record();
-        let found = record.search(&name);
+        let (split_field, new_ref) = (SplitField::of(field), new.as_cell_ref());
+        editor.prepare_for(split_field.role);
+        let record = editor.record();
+        let search_result = record.search(&split_field);
         // `admits` checks that the key stays small enough to be packed, and keeps a single type.
-        if !table.admits(found, &name, cell) || !self.is_conflict_free(&record, name.role, new) {
+        if !editor.admits(search_result, &split_field, new_ref)
+            || !self.is_conflict_free(&record, split_field.role, new)
+        {
             return false;
         }
-        let old = found.ok().map(|index| record.item(index));
+        let old = search_result.ok().map(|index| record.item(index));
         // A value that replaces a value in a key without a TTL changes only the key's hash sum. Any other write needs
         // the key's earlier state, to update the key counts and the TTL index.
-        let is_simple_overwrite = old.and_then(|it| it.value).and(cell.value).is_some()
+        let is_simple_overwrite = old.and_then(|it| it.value).and(new_ref.value).is_some()
             && record.control(Role::Deadline).is_none();
-        let before = (!is_simple_overwrite)
+        let state_before = (!is_simple_overwrite)
             .then(|| KeyStateBefore::capture(&View::Packed(record), slot, self));
         let (mut merged_cell, mut hash_sum) = (None, record.hash_sum().unwrap_or_default());
         match old.map(|item| (item, item.as_cell_ref())) {
-            None => self.add_cell(key, field, cell, slot.location(0)),
+            None => self.add_cell(key, field, new_ref, slot.location(0)),
             Some((item, old)) => {
                 // If a writer overwrites its own plain value, the new one simply wins. In any other case, compare the
                 // two versions in full. The new one then inherits the old one's causal context.
-                if item.has_context() || old.value.is_none() || !old.precedes(cell) {
+                if item.has_context() || old.value.is_none() || !old.precedes(new_ref) {
                     merged_cell = self.successor(&item.unpack(None), new, field);
                     let Some(merged_cell) = &mut merged_cell else { return false };
                     merged_cell.add_absorbed_dots(absorbed_dots);
                 }
-                let are_both_live = old.value.and(cell.value).is_some();
+                let are_both_live = old.value.and(new_ref.value).is_some();
                 if are_both_live {
-                    hash_sum.add(self.account_overwrite(key, field, [old, cell], slot.location(0)));
+                    hash_sum.add(self.account_overwrite(
+                        key,
+                        field,
+                        [old, new_ref],
+                        slot.location(0),
+                    ));
                 } else {
                     self.displace(key, field, old);
-                    self.add_cell(key, field, cell, slot.location(0));
+                    self.add_cell(key, field, new_ref, slot.location(0));
                 }
             }
         }
         let context = merged_cell.as_ref().map_or([&new.seen, absorbed_dots], Cell::context);
-        table.put(found, &name, cell, context);
-        match before {
-            Some(before) => self.reindex_packed_key(table, slot, before),
-            None => table.set_sum(hash_sum),
+        editor.put(search_result, &split_field, new_ref, context);
+        match state_before {
+            Some(state_before) => self.reindex_packed_key(editor, slot, state_before),
+            None => editor.set_sum(hash_sum),
         }
         true
     }
@@ -242,14 +249,14 @@ impl Indexes {
     /// Collects the tombstone at `dot` in a packed key. Returns false, and changes nothing, if it is the tombstone of a
     /// cell that applies to the whole key, or if fewer than two cells would remain. A single remaining cell might be
     /// the whole-key cell, and a key without fields is packed in another form.
-    pub(super) fn collect_packed(&mut self, table: &mut Editor<'_>, key: &Key, dot: Dot) -> bool {
-        let record = table.record();
+    pub(super) fn collect_packed(&mut self, editor: &mut Editor<'_>, key: &Key, dot: Dot) -> bool {
+        let record = editor.record();
         let index = record.position(dot).expect("the index names only cells that are kept");
         let old = record.item(index);
         let is_simple = record.len() > 2 && old.name().is_element();
         if is_simple {
             self.remove_cell(key, &old.name().field(), old.as_cell_ref());
-            table.remove(index);
+            editor.remove(index);
         }
         is_simple
     }

@@ -177,21 +177,22 @@ impl Block {
 
     /// Sets the location of a number in the middle of the block's list, and preserves the locations of later numbers.
     fn insert_within(&mut self, seq: u64, location: CellLocation) {
-        let entries_so_far = self.locations_up_to(seq);
-        let current = self.locations.last_of_first(entries_so_far);
+        let entries_up_to_seq = self.locations_up_to(seq);
+        let current = self.locations.last_of_first(entries_up_to_seq);
         if current == Some(location) {
             return;
         }
         // Suppose that an entry A starts at number 3 and also applies to number 6. If B simply started at number 5,
         // number 6 would get B too. So first insert a copy of A that starts at 6, and then B before that copy.
-        let next_sharer =
-            self.next(seq % BLOCK + 1).filter(|next| self.locations_up_to(*next) == entries_so_far);
-        for (seq, location) in next_sharer.zip(current).into_iter().chain([(seq, location)]) {
+        let next_using_entry = self
+            .next(seq % BLOCK + 1)
+            .filter(|next| self.locations_up_to(*next) == entries_up_to_seq);
+        for (seq, location) in next_using_entry.zip(current).into_iter().chain([(seq, location)]) {
             let (word, bit) = Self::bit(seq);
-            self.locations.insert(entries_so_far, location);
+            self.locations.insert(entries_up_to_seq, location);
             // If an entry started at this very number, the new one replaces it.
             if self.location_starts[word] & bit != 0 {
-                self.locations.remove(entries_so_far - 1);
+                self.locations.remove(entries_up_to_seq - 1);
             }
             self.location_starts[word] |= bit;
         }
@@ -254,17 +255,17 @@ impl Block {
         //
         // The loop has no branches, because one would be mispredicted for every other entry. It always copies the
         // current entry to the next free position, and advances `kept` only if that copy is to stay.
-        let (mut visited, mut kept, mut awaits_use) = (0, 0, false);
+        let (mut visited, mut kept, mut is_entry_unused) = (0, 0, false);
         for (location_starts, occupied) in self.location_starts.iter_mut().zip(self.occupied) {
             let old_starts = std::mem::take(location_starts);
             for bit in set_bits(old_starts | occupied) {
                 visited += usize::from(old_starts & bit != 0);
-                awaits_use |= old_starts & bit != 0;
-                let is_first_use = awaits_use & (occupied & bit != 0);
+                is_entry_unused |= old_starts & bit != 0;
+                let is_first_use = is_entry_unused & (occupied & bit != 0);
                 self.locations.copy(visited - 1, kept.min(visited - 1));
                 kept += usize::from(is_first_use);
                 *location_starts |= bit * u64::from(is_first_use);
-                awaits_use &= !is_first_use;
+                is_entry_unused &= !is_first_use;
             }
         }
         self.locations.truncate(kept, COMPACT_MIN);

@@ -55,14 +55,14 @@ struct KeyLocation {
 
 /// A key, with its partition locked for writing.
 pub(super) struct Locked<'a> {
-    site: Site<'a>,
+    storage: KeyStorage<'a>,
     slots: &'a mut Slots,
     key: &'a [u8],
 }
 
 /// The locked partition, and what is needed to find or store the key in it. It is a separate part of `Locked`, so that
 /// it can be borrowed at the same time as `Slots`.
-struct Site<'a> {
+struct KeyStorage<'a> {
     partition: RefMut<'a, u8, Partition>,
     /// The key's hash, and the hasher, with which the partition rehashes other keys.
     hash: (u64, &'a FixedState),
@@ -113,7 +113,13 @@ impl<'a> Locked<'a> {
         let slot =
             handle.map_or_else(|| Slot(slots.locations.next()), |it| partition.get(it).slot());
         Self {
-            site: Site { partition, hash, handle, slot, new_key_last_use: LastUse::default() },
+            storage: KeyStorage {
+                partition,
+                hash,
+                handle,
+                slot,
+                new_key_last_use: LastUse::default(),
+            },
             slots,
             key,
         }
@@ -122,25 +128,25 @@ impl<'a> Locked<'a> {
     /// The key's slot, or the one that it will get.
     #[inline]
     pub(super) fn slot(&self) -> Slot {
-        self.site.slot
+        self.storage.slot
     }
 
     /// Returns the key in its stored form, or `None` for a new key.
     #[inline]
     pub(super) fn stored(&self) -> Option<Stored<'_>> {
-        self.site.stored()
+        self.storage.stored()
     }
 
     #[inline]
     pub(super) fn last_use(&self) -> &LastUse {
-        self.stored().map_or(&self.site.new_key_last_use, Stored::last_use)
+        self.stored().map_or(&self.storage.new_key_last_use, Stored::last_use)
     }
 
     /// Returns the entry, unless it is packed. This bypasses the memory estimate, so a change must not affect
     /// `footprint::structure`.
     #[inline]
     pub(super) fn unpacked_mut(&mut self) -> Option<&mut Entry> {
-        self.site.unpacked_mut()
+        self.storage.unpacked_mut()
     }
 
     /// Stores a string under a new key, or over a *plain* string: a packed one with an empty causal context. `admit`
@@ -152,9 +158,9 @@ impl<'a> Locked<'a> {
         new: CellRef<'_>,
         admit: impl FnOnce(Option<CellRef<'_>>) -> bool,
     ) -> bool {
-        let Self { site, slots: Slots { locations, record, structure_bytes, .. }, key } = self;
+        let Self { storage, slots: Slots { locations, record, structure_bytes, .. }, key } = self;
         // `None` for a new key, and `Some(None)` for a key that is not a plain string.
-        let old = site.stored().map(Stored::plain);
+        let old = storage.stored().map(Stored::plain);
         // A causal context has two sets of dots: those that the writer had seen, and those that the cell has beaten at
         // this replica. Both are empty here.
         let empty_context = &Seen::default();
@@ -163,8 +169,8 @@ impl<'a> Locked<'a> {
             && admit(old.flatten());
         if is_admitted {
             *structure_bytes += old.map_or(footprint::plain(key), |_| 0);
-            let is_last = true;
-            site.store_record(locations, &record.0, is_last);
+            let is_last_edit = true;
+            storage.store_record(locations, &record.0, is_last_edit);
         }
         is_admitted
     }
@@ -175,15 +181,16 @@ impl<'a> Locked<'a> {
     #[inline]
     pub(super) fn edit(
         &mut self,
-        is_last: bool,
+        is_last_edit: bool,
         change: impl FnOnce(&mut Editor<'_>) -> bool,
     ) -> bool {
-        let Self { site, slots: Slots { locations, record, scratch, structure_bytes }, key } = self;
+        let Self { storage, slots: Slots { locations, record, scratch, structure_bytes }, key } =
+            self;
         // A long record is edited where it lies. A short or new one is edited in the buffer `record`, and stored
         // afterwards.
-        let mut table = match site.long_mut() {
+        let mut editor = match storage.long_mut() {
             Some(bytes) => Editor::open(bytes, scratch),
-            None => match site.stored() {
+            None => match storage.stored() {
                 None => Editor::create(key, record, scratch),
                 // `single` returns the only cell of a record that has no fields.
                 Some(Stored::Packed(raw, _)) if raw.single().is_none() => {
@@ -193,20 +200,20 @@ impl<'a> Locked<'a> {
                 Some(_) => return false,
             },
         };
-        let before = footprint::packed(&table.record());
-        if !change(&mut table) {
+        let before = footprint::packed(&editor.record());
+        if !change(&mut editor) {
             return false;
         }
-        *structure_bytes += footprint::packed(&table.record());
+        *structure_bytes += footprint::packed(&editor.record());
         *structure_bytes -= before;
-        match site.long_mut() {
-            None => site.store_record(locations, &record.0, is_last),
+        match storage.long_mut() {
+            None => storage.store_record(locations, &record.0, is_last_edit),
             // Store a long record anew if it now fits a slab, or leaves a third of its allocation unused.
             Some(bytes)
-                if is_last && bytes.len() <= SHORT_BYTES_MAX.max(bytes.capacity() * 2 / 3) =>
+                if is_last_edit && bytes.len() <= SHORT_BYTES_MAX.max(bytes.capacity() * 2 / 3) =>
             {
                 let bytes = std::mem::take(bytes);
-                site.store_record(locations, &bytes, is_last);
+                storage.store_record(locations, &bytes, is_last_edit);
             }
             Some(_) => {}
         }
@@ -227,7 +234,7 @@ impl<'a> Locked<'a> {
     }
 }
 
-impl Site<'_> {
+impl KeyStorage<'_> {
     #[inline(always)]
     fn stored(&self) -> Option<Stored<'_>> {
         Some(self.partition.get(self.handle?))
@@ -247,10 +254,15 @@ impl Site<'_> {
     /// Stores the key's new record. It overwrites the old one if it fits there. Otherwise a short record goes into a
     /// slab, unless another edit follows. Any other record gets its own allocation, with room to grow.
     #[inline]
-    fn store_record(&mut self, locations: &mut Places<KeyLocation>, record: &[u8], is_last: bool) {
+    fn store_record(
+        &mut self,
+        locations: &mut Places<KeyLocation>,
+        record: &[u8],
+        is_last_edit: bool,
+    ) {
         if let Some(handle) = self.handle.filter(|it| self.partition.fits(*it, record)) {
             self.partition.overwrite(handle, record);
-        } else if is_last && record.len() <= SHORT_BYTES_MAX {
+        } else if is_last_edit && record.len() <= SHORT_BYTES_MAX {
             self.replace(locations, Some(Form::Short(record)));
         } else {
             let mut long = Vec::with_capacity(record::capacity_for(record.len()));
@@ -308,20 +320,21 @@ impl DerefMut for UnpackedGuard<'_> {
 
 impl Drop for UnpackedGuard<'_> {
     fn drop(&mut self) {
-        let Locked { site, slots: Slots { locations, record, scratch, structure_bytes }, .. } =
-            &mut self.locked;
-        let Some(entry) = self.unpacked.as_mut().or_else(|| site.unpacked_mut()) else { return };
+        let Locked {
+            storage, slots: Slots { locations, record, scratch, structure_bytes }, ..
+        } = &mut self.locked;
+        let Some(entry) = self.unpacked.as_mut().or_else(|| storage.unpacked_mut()) else { return };
         // `whole` is the whole-key cell. Without it and without fields, the key has no cell left.
         if entry.whole.is_none() && entry.fields.is_none() {
-            site.replace(locations, None);
+            storage.replace(locations, None);
         } else if !self.stays_unpacked && record::pack(entry, record, scratch) {
             *structure_bytes += footprint::packed(&RawRecord(&record.0).open());
-            let is_last = true;
-            site.store_record(locations, &record.0, is_last);
+            let is_last_edit = true;
+            storage.store_record(locations, &record.0, is_last_edit);
         } else {
             *structure_bytes += footprint::structure(&entry.view());
             if let Some(entry) = self.unpacked.take() {
-                site.replace(locations, Some(Form::Unpacked(entry)));
+                storage.replace(locations, Some(Form::Unpacked(entry)));
             }
         }
     }

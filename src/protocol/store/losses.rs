@@ -104,14 +104,14 @@ impl Losses {
     /// `first_pair`. `merged_dot` is the dot of the cell that arrived, and `deadline` is when the key was to expire
     /// before the merge.
     #[inline]
-    pub(super) fn end_merge(&mut self, first: usize, new: Dot, deadline: Option<u64>) {
-        for pair in self.pairs.iter_mut().skip(first) {
+    pub(super) fn end_merge(&mut self, first_pair: usize, merged_dot: Dot, deadline: Option<u64>) {
+        for pair in self.pairs.iter_mut().skip(first_pair) {
             // `was_held` says that this node had stored the loser. It had, unless the loser has only just arrived.
-            pair.was_held = pair.loser.dot() != new;
+            pair.was_held = pair.loser.dot() != merged_dot;
             // Both cells were to expire with the key. The exception is an arriving write of the whole key, such as
             // `SET`, which replaces the key's TTL.
             for side in pair.sides_mut() {
-                if side.dot() != new || !side.field.is_whole_key() {
+                if side.dot() != merged_dot || !side.field.is_whole_key() {
                     side.expires = deadline.map(WallTime);
                 }
             }
@@ -146,8 +146,8 @@ impl Store {
     /// may not be concurrent after all.
     pub(in crate::protocol) fn withdraw_loss(&mut self, loser: Dot) {
         let pairs = &mut self.indexes.losses.pairs;
-        let latest = pairs.len().saturating_sub(PAIRS_PER_WRITE_MAX)..;
-        pairs.extract_if(latest, |it| it.loser.dot() == loser).for_each(drop);
+        let latest_pairs = pairs.len().saturating_sub(PAIRS_PER_WRITE_MAX)..;
+        pairs.extract_if(latest_pairs, |it| it.loser.dot() == loser).for_each(drop);
     }
 
     /// Captures a conflict in which neither cell has replaced the other: the newly merged cell at `field`, and the cell
@@ -194,8 +194,9 @@ impl Store {
             let Some(mut record) = self.evaluate_conflict(pair, now) else { continue };
             // Say that write W has replaced many elements, and a third write hides W. Then W is lost too, and gets a
             // record of its own. Each of W's pairs yields that same record, so keep only the first.
-            let hidden_winner = self.evaluate_winner(&mut record).filter(|second| {
-                last_hidden_winner.replace(second.loser.dot()) != Some(second.loser.dot())
+            let hidden_winner = self.evaluate_winner(&mut record).filter(|extra_record| {
+                last_hidden_winner.replace(extra_record.loser.dot())
+                    != Some(extra_record.loser.dot())
             });
             for record in [record].into_iter().chain(hidden_winner) {
                 let loser = record.loser.dot();

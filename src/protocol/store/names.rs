@@ -171,8 +171,8 @@ impl SortedNames {
         let mut all = self.range(Bound::Unbounded, Bound::Unbounded);
         match self.count.checked_sub(number) {
             None => self.end(),
-            Some(behind) if behind < number => {
-                all.skip_back(behind);
+            Some(names_after) if names_after < number => {
+                all.skip_back(names_after);
                 all.to
             }
             Some(_) => {

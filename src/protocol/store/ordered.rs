@@ -133,11 +133,11 @@ impl<'a> Ordered<'a> {
             indexes.len() < (self.len() / MEMBERS_PER_SINGLE_LOOKUP).clamp(2, SINGLE_LOOKUPS_MAX);
         let all: Vec<_> =
             if looks_up_singly { Vec::new() } else { self.part(0..self.len()).collect() };
-        let member_at = |number: &usize| {
+        let member_at = |index: &usize| {
             if looks_up_singly {
-                self.part(*number..number + 1).next()
+                self.part(*index..index + 1).next()
             } else {
-                all.get(*number).copied()
+                all.get(*index).copied()
             }
         };
         indexes.iter().filter_map(member_at).collect()

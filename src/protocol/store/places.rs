@@ -31,7 +31,7 @@ impl<T> Places<T> {
 
     /// Returns the place that the next item will get.
     pub(super) fn next(&self) -> u32 {
-        let next = || u32::try_from(self.len).expect("4 billion cells of a key");
+        let next = || u32::try_from(self.len).expect("an arena has fewer than 2^32 places");
         self.free.last().copied().unwrap_or_else(next)
     }
 

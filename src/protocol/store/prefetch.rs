@@ -176,9 +176,9 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
         })
         .collect();
     // Pass 6: read the cells' names and values.
-    let named: Group<(&[u8], &Cell)> =
+    let found_cells: Group<(&[u8], &Cell)> =
         places.iter().filter_map(|(fields, place)| fields.cells.at_place(*place)).collect();
-    for (field, cell) in named {
+    for (field, cell) in found_cells {
         touch(field);
         cells.push(cell);
     }

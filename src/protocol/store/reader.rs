@@ -244,17 +244,17 @@ impl Reader {
     ) -> (Key, Seen) {
         // `seen` leaves out the dots of the origin that it is given. For a deletion pass the origin 0, which no node
         // has, so that it leaves out nothing.
-        let writer = if content.value().is_some() { writer } else { Origin(0) };
+        let omitted_origin = if content.value().is_some() { writer } else { Origin(0) };
         // Fast path: the context is empty if only the omitted origin has written the key.
-        let has_only_this_writer = |entry: &Guard<'_>| match entry.stored() {
-            Stored::Packed(record, _) => record.only_writer() == Some(writer),
+        let has_no_other_writer = |entry: &Guard<'_>| match entry.stored() {
+            Stored::Packed(record, _) => record.only_writer() == Some(omitted_origin),
             Stored::Unpacked(..) => false,
         };
-        let Some(entry) = self.map.get(key).filter(|entry| !has_only_this_writer(entry)) else {
+        let Some(entry) = self.map.get(key).filter(|entry| !has_no_other_writer(entry)) else {
             return (Key::from(key), Seen::default());
         };
         let entry = entry.view();
-        let mut seen = entry.seen(field, writer);
+        let mut seen = entry.seen(field, omitted_origin);
         let is_expired = |deadline| deadline <= now.0;
         if entry.deadline().is_some_and(is_expired) {
             seen.insert_expired_until(now);

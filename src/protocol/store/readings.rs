@@ -138,9 +138,9 @@ impl Store {
             };
             // The candidate is a delete, and a writer that had seen it has created the key again. The delete has then
             // taken effect in its turn, and has not lost.
-            let is_undone = !cell.is_live()
+            let is_key_recreated = !cell.is_live()
                 && entry.cells().any(|other| other.is_live() && has_seen_candidate(&other));
-            if is_undone || key_read.reflects(&loser) {
+            if is_key_recreated || key_read.reflects(&loser) {
                 return None;
             }
             // For the reasons given in `evaluate_winner`, a hidden delete counts only if this node wrote the visible
@@ -244,8 +244,9 @@ impl KeyRead<'_> {
             // `absorbed_dots` are the writes that this cell has beaten here. Suppose that node A deleted the key and
             // then wrote it again, and this cell has beaten that second write too. A had then already undone its own
             // delete, so the delete has not lost to this cell.
-            let is_rewritten = loser.content.value().is_none() && absorbed_dots.contains(successor);
-            cell.dot().origin != dot.origin && !seen.contains(dot) && !is_rewritten
+            let is_delete_undone =
+                loser.content.value().is_none() && absorbed_dots.contains(successor);
+            cell.dot().origin != dot.origin && !seen.contains(dot) && !is_delete_undone
         };
         let can_be_winner =
             |cell: &CellView<'_>| self.is_of_visible_type(cell) && is_concurrent(cell);

@@ -37,10 +37,12 @@ impl Store {
         let key = self.key_at(location.slot).expect("the index names only kept keys");
         // Fast path: remove the tombstone of a single element from a packed key, without unpacking the key. It is not
         // used while a flush is in progress, because it does not update the flush's key counts.
-        let in_place = !self.is_flushing();
+        let may_edit_packed = !self.is_flushing();
         let mut locked = self.map.lock(&mut self.slots, &key);
-        let is_last = true;
-        if in_place && locked.edit(is_last, |table| self.indexes.collect_packed(table, &key, dot)) {
+        let is_last_edit = true;
+        if may_edit_packed
+            && locked.edit(is_last_edit, |table| self.indexes.collect_packed(table, &key, dot))
+        {
             return Some(beaten);
         }
         let mut entry = locked.unpack();

@@ -102,7 +102,7 @@ impl Store {
         for number in from.partition()..=u8::MAX {
             let Some(partition) = self.map.partition_by_number(number) else { continue };
             // Collect the partition's keys at or after `from`. A deleted key is recognized without hashing it.
-            let (mut ahead, mut deleted) = (Vec::new(), 0);
+            let (mut candidates, mut deleted) = (Vec::new(), 0);
             for handle in partition.handles() {
                 match partition.get(handle) {
                     Stored::Packed(record, _)
@@ -112,16 +112,17 @@ impl Store {
                     }
                     stored => {
                         let position = Position::of(stored.key());
-                        ahead.extend((position >= from).then_some(Reverse((position, handle))));
+                        candidates
+                            .extend((position >= from).then_some(Reverse((position, handle))));
                     }
                 }
             }
             skipped += deleted / DELETED_PER_INVISIBLE;
             // Use a heap, so that only the keys of the page are ordered and read.
-            let mut ahead = BinaryHeap::from(ahead);
+            let mut candidates = BinaryHeap::from(candidates);
             let count = count.max(partition.len() / PAGES_PER_PARTITION).clamp(1, count_max);
             while let Some(Reverse((position, handle))) =
-                ahead.pop().filter(|Reverse((position, _))| *position < end)
+                candidates.pop().filter(|Reverse((position, _))| *position < end)
             {
                 let visible = self
                     .visible_key(&partition.get(handle).view(), now)

@@ -11,7 +11,7 @@ const BLOCK_BYTES: usize = 8_192;
 
 /// A block is zeroed at most this many bytes at a time, so that the zeroed memory is still in the CPU cache when the
 /// next records are written to it.
-const AHEAD_BYTES: usize = 2_048;
+const ZEROING_STEP_BYTES: usize = 2_048;
 
 /// The metadata that is stored with a record.
 pub(super) struct Head {
@@ -75,9 +75,10 @@ impl Slab {
         }
         let block = &mut self.blocks[block];
         if block.len() < span.end {
-            // Zero up to the next power of two, but at most to the next multiple of `AHEAD_BYTES`. The capacity
+            // Zero up to the next power of two, but at most to the next multiple of `ZEROING_STEP_BYTES`. The capacity
             // doubles.
-            let length = span.end.next_power_of_two().min(span.end.next_multiple_of(AHEAD_BYTES));
+            let length =
+                span.end.next_power_of_two().min(span.end.next_multiple_of(ZEROING_STEP_BYTES));
             block.reserve_exact(length.next_power_of_two() - block.len());
             block.resize(length, 0);
         }

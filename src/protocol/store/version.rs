@@ -27,7 +27,7 @@ use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 
 /// The most shared provenances that are cached. It exceeds the number of writers that a cluster has at one time.
-const SHARED_MAX: usize = 1_024;
+const CACHED_PROVENANCES_MAX: usize = 1_024;
 
 /// A version of a cell. It takes 32 bytes, and so does an `Option<Cell>`.
 #[derive(Clone, Debug)]
@@ -115,7 +115,7 @@ impl Provenances {
         if !seen.entries().is_empty() {
             return Cell::new(stamp, seq, content, seen);
         }
-        if self.0.len() > SHARED_MAX {
+        if self.0.len() > CACHED_PROVENANCES_MAX {
             self.0.clear();
         }
         let shared = self.0.entry((stamp.origin, stamp.epoch, high_halves(stamp, seq)));
@@ -288,14 +288,14 @@ impl Cell {
         };
         match owner {
             None => self.stamp() > other.stamp(),
-            Some(owner) => self.set_precedence(owner) > other.set_precedence(owner),
+            Some(owner) => self.rank_in_set(owner) > other.rank_in_set(owner),
         }
     }
 
     /// Returns the sort key for versions of a set member that `owner` added; the greater key wins. Versions compare
     /// first by `latest_seq_of`. On a tie a removal wins, and then the greater stamp. So a removal that had seen the
     /// owner's add number 5 beats that add, and loses to add number 6.
-    fn set_precedence(&self, owner: Origin) -> (u64, bool, Stamp) {
+    fn rank_in_set(&self, owner: Origin) -> (u64, bool, Stamp) {
         (self.latest_seq_of(owner), !self.is_live(), self.stamp())
     }
 

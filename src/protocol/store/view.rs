@@ -293,9 +293,9 @@ impl<'a> View<'a> {
             // supersedes older cells, but not those whose writer knew of its expiry. The write then has the same effect
             // at a replica that still has the marker as at one that has collected it.
             for (deadline, cell) in self.end_markers() {
-                let (of_writer, absorbed_dots) = cell.context();
+                let (writer_context, absorbed_dots) = cell.context();
                 seen.insert_expired_until(
-                    deadline.max(of_writer.expired_until()).max(absorbed_dots.expired_until()),
+                    deadline.max(writer_context.expired_until()).max(absorbed_dots.expired_until()),
                 );
             }
         }
@@ -391,8 +391,8 @@ impl<'a> CellView<'a> {
         let dot = match self {
             Self::Packed(item) if !item.has_context() => item.as_cell_ref().dot(),
             Self::Packed(item) => {
-                let (of_writer, absorbed_dots) = item.context();
-                seen.merge(&of_writer);
+                let (writer_context, absorbed_dots) = item.context();
+                seen.merge(&writer_context);
                 seen.merge(&absorbed_dots);
                 item.as_cell_ref().dot()
             }

@@ -456,7 +456,7 @@ impl<'a> VisibleKey<'a> {
         if let Some(View::Packed(record)) = self.entry {
             let element =
                 |it: PackedCell<'a>| (it.name().list_position(), it.value.unwrap_or_default());
-            return Left(Left(Decoded(record.iter_live(Role::List), element)));
+            return Left(Left(SkippingMap(record.iter_live(Role::List), element)));
         }
         let fields = self.entry.and_then(View::fields);
         // `Ok` iterates over exactly the live elements, and can skip cheaply. That is not possible for a small key that
@@ -464,18 +464,18 @@ impl<'a> VisibleKey<'a> {
         let elements = fields
             .map(|fields| fields.cells.elements(fields.live(Role::List)).ok_or(&fields.cells));
         match elements.transpose() {
-            Ok(live) => Left(Right(Decoded(live.unwrap_or_default(), |cell| {
+            Ok(live) => Left(Right(SkippingMap(live.unwrap_or_default(), |cell| {
                 decode_element(cell).expect("these are live elements")
             }))),
-            Err(mixed) => {
-                Right(mixed.range(Bound::Unbounded, Bound::Unbounded).filter_map(decode_element))
-            }
+            Err(all_cells) => Right(
+                all_cells.range(Bound::Unbounded, Bound::Unbounded).filter_map(decode_element),
+            ),
         }
     }
 }
 
 /// Like [`Iterator::map`], but `nth` and `nth_back` do not call the function for the items that they skip.
-struct Decoded<I, F>(I, F);
+struct SkippingMap<I, F>(I, F);
 
 /// Returns a cell's position and value, if it is a live list element.
 fn decode_element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(ListPosition, &'a [u8])> {
@@ -484,7 +484,7 @@ fn decode_element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(ListPositi
     Some((role::place(field).filter(|_| is_element)?, value))
 }
 
-impl<T, I: Iterator, F: Fn(I::Item) -> T> Iterator for Decoded<I, F> {
+impl<T, I: Iterator, F: Fn(I::Item) -> T> Iterator for SkippingMap<I, F> {
     type Item = T;
 
     fn next(&mut self) -> Option<T> {
@@ -496,7 +496,7 @@ impl<T, I: Iterator, F: Fn(I::Item) -> T> Iterator for Decoded<I, F> {
     }
 }
 
-impl<T, I: DoubleEndedIterator, F: Fn(I::Item) -> T> DoubleEndedIterator for Decoded<I, F> {
+impl<T, I: DoubleEndedIterator, F: Fn(I::Item) -> T> DoubleEndedIterator for SkippingMap<I, F> {
     fn next_back(&mut self) -> Option<T> {
         self.0.next_back().map(&self.1)
     }

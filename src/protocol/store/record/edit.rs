@@ -38,7 +38,7 @@ const CELLS_MAX: usize = if cfg!(test) { 6 } else { 144 };
 /// from packing, and an unpacked key can share their buffers instead of copying them.
 const CONTENT_BYTES_PER_CELL: usize = 96;
 /// The bytes that a table may take for each cell, overhead included. This limit keeps offsets within 15 bits.
-const BYTES_PER_CELL: usize = CONTENT_BYTES_PER_CELL + 48;
+const TABLE_BYTES_PER_CELL: usize = CONTENT_BYTES_PER_CELL + 48;
 /// The approximate size of a writer entry. Edits never remove such an entry, so `Editor::admits` refuses a table that
 /// has more of them than cells. The key is then packed anew, which drops the unused ones.
 const WRITER_BYTES: usize = 20;
@@ -136,7 +136,7 @@ pub(in crate::protocol::store) fn pack(
 
 /// Returns the most bytes that a table with this many cells may take.
 fn bytes_max(cells: usize) -> usize {
-    SHORT_BYTES_MAX + cells * BYTES_PER_CELL
+    SHORT_BYTES_MAX + cells * TABLE_BYTES_PER_CELL
 }
 
 /// Encodes the directory entry of a cell that begins at `offset` in the cells section: 15 bits of offset, one bit that

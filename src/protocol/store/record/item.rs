@@ -28,7 +28,7 @@ use crate::protocol::store::version::{Cell, CellRef};
 
 // The flags of a cell. `LIVE` is clear for a tombstone, and each other flag says that a part is present.
 const LIVE: u8 = 1;
-const NAME: u8 = 1 << 1;
+const STEM: u8 = 1 << 1;
 const VALUE: u8 = 1 << 2;
 const WRITER: u8 = 1 << 3;
 const OWNER: u8 = 1 << 4;
@@ -171,7 +171,7 @@ impl<'a> PackedCell<'a> {
     pub(super) fn new(bytes: &'a [u8], role: Role, writers: &'a [u8]) -> Self {
         let mut rest = Unpacker::new(bytes);
         let flags = rest.byte().expect(INTACT);
-        let stem = if flags & NAME == 0 { &[] } else { rest.string().expect(INTACT) };
+        let stem = if flags & STEM == 0 { &[] } else { rest.string().expect(INTACT) };
         let value = if flags & VALUE == 0 { &[] } else { rest.string().expect(INTACT) };
         let value = (flags & LIVE != 0).then_some(value);
         Self { flags, role, stem, value, rest: rest.rest(), writers }
@@ -188,17 +188,17 @@ impl<'a> PackedCell<'a> {
     ) {
         let value = cell.value.unwrap_or_default();
         let owner = name.owner.filter(|it| *it != cell.stamp.origin);
-        let lamport = step(writer.stamp.lamport.0, cell.stamp.lamport.0);
-        let seq = step(writer.seq, cell.seq);
+        let lamport_difference = encode_difference(writer.stamp.lamport.0, cell.stamp.lamport.0);
+        let seq_difference = encode_difference(writer.seq, cell.seq);
         let has_context = context.iter().any(|it| !it.entries().is_empty());
         out.0.push(
             flag(LIVE, cell.value.is_some())
-                | flag(NAME, !name.stem.is_empty())
+                | flag(STEM, !name.stem.is_empty())
                 | flag(VALUE, !value.is_empty())
                 | flag(WRITER, writer.offset > 0)
                 | flag(OWNER, owner.is_some())
-                | flag(LAMPORT, lamport > 0)
-                | flag(SEQ, seq > 0)
+                | flag(LAMPORT, lamport_difference > 0)
+                | flag(SEQ, seq_difference > 0)
                 | flag(CONTEXT, has_context),
         );
         for bytes in [name.stem, value] {
@@ -215,9 +215,9 @@ impl<'a> PackedCell<'a> {
         if name.role == Role::List {
             out.0.extend_from_slice(&name.index.to_le_bytes());
         }
-        for step in [lamport, seq] {
-            if step > 0 {
-                out.number(step);
+        for difference in [lamport_difference, seq_difference] {
+            if difference > 0 {
+                out.number(difference);
             }
         }
         if has_context {
@@ -309,19 +309,20 @@ impl<'a> PackedCell<'a> {
     fn read_cell_ref(&self, rest: &mut Unpacker<'_>) -> Option<CellRef<'a>> {
         let (_, offset) = self.read_name(rest)?;
         let writer = Writer::read(offset, &mut Unpacker::new(self.writers.get(offset..)?))?;
-        let lamport = Lamport(apply_step(writer.stamp.lamport.0, self.number_if(LAMPORT, rest)?));
-        let seq = apply_step(writer.seq, self.number_if(SEQ, rest)?);
+        let lamport =
+            Lamport(add_difference(writer.stamp.lamport.0, self.number_if(LAMPORT, rest)?));
+        let seq = add_difference(writer.seq, self.number_if(SEQ, rest)?);
         Some(CellRef { stamp: Stamp { lamport, ..writer.stamp }, seq, value: self.value })
     }
 }
 
 /// Returns `to - from` in zigzag encoding, which has the sign in the lowest bit.
-fn step(from: u64, to: u64) -> u64 {
-    let step = to.wrapping_sub(from).cast_signed();
-    (step << 1 ^ step >> 63).cast_unsigned()
+fn encode_difference(from: u64, to: u64) -> u64 {
+    let difference = to.wrapping_sub(from).cast_signed();
+    (difference << 1 ^ difference >> 63).cast_unsigned()
 }
 
 /// Adds a zigzag-encoded difference to `from`.
-fn apply_step(from: u64, step: u64) -> u64 {
-    from.wrapping_add(step >> 1 ^ (step & 1).wrapping_neg())
+fn add_difference(from: u64, difference: u64) -> u64 {
+    from.wrapping_add(difference >> 1 ^ (difference & 1).wrapping_neg())
 }

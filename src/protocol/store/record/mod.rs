@@ -47,10 +47,10 @@ const INTACT: &str = "a record is read as it was written";
 
 /// The bit that marks a table, in the byte after the key. In a table, that byte is the first of the header. In the
 /// other variant it is the length of the writer entry, which leaves this bit clear.
-const TABLE: u8 = 1 << 7;
+const IS_TABLE: u8 = 1 << 7;
 // Further flags in the header's first byte. Its low three bits are the role of the elements.
-const FOLD_CANDIDATE: u8 = 1 << 6;
-const SUM: u8 = 1 << 5;
+const IS_FOLD_CANDIDATE: u8 = 1 << 6;
+const HAS_HASH_SUM: u8 = 1 << 5;
 /// The roles, in the order of `Role::index`.
 const ROLES_BY_INDEX: [Role; ROLES] = {
     use Role::{Count, Deadline, EndMarker, Hash, List, Other, Set, Sorted};
@@ -134,13 +134,13 @@ impl Header {
         let [flags, controls, count, live, duplicate_adds, ..] = bytes;
         let [.., cells_low, cells_high, writers_low, writers_high] = bytes;
         let (role, is_fold_candidate) =
-            (ROLES_BY_INDEX[flags as usize % ROLES], flags & FOLD_CANDIDATE != 0);
+            (ROLES_BY_INDEX[flags as usize % ROLES], flags & IS_FOLD_CANDIDATE != 0);
         let cell_bytes = u16::from_le_bytes([cells_low, cells_high]);
         let writer_bytes = u16::from_le_bytes([writers_low, writers_high]);
         Self {
             role,
             is_fold_candidate,
-            has_sum: flags & SUM != 0,
+            has_sum: flags & HAS_HASH_SUM != 0,
             controls,
             count,
             live,
@@ -152,9 +152,9 @@ impl Header {
 
     #[inline]
     fn bytes(self) -> [u8; Self::BYTES] {
-        let flags = TABLE
-            | flag(FOLD_CANDIDATE, self.is_fold_candidate)
-            | flag(SUM, self.has_sum)
+        let flags = IS_TABLE
+            | flag(IS_FOLD_CANDIDATE, self.is_fold_candidate)
+            | flag(HAS_HASH_SUM, self.has_sum)
             | self.role as u8;
         let [cells_low, cells_high] = self.cell_bytes.to_le_bytes();
         let [writers_low, writers_high] = self.writer_bytes.to_le_bytes();
@@ -188,7 +188,7 @@ impl<'a> RawRecord<'a> {
     #[inline(always)]
     pub(super) fn single(self) -> Option<PackedCell<'a>> {
         let mut rest = Unpacker::new(self.0);
-        let writer_bytes = rest.string().and(rest.byte()).filter(|it| it & TABLE == 0)?;
+        let writer_bytes = rest.string().and(rest.byte()).filter(|it| it & IS_TABLE == 0)?;
         let (writer, cell) = rest.rest().split_at(writer_bytes.into());
         Some(PackedCell::new(cell, Role::Other, writer))
     }
@@ -223,7 +223,7 @@ impl<'a> RawRecord<'a> {
     pub(super) fn open(self) -> Record<'a> {
         let mut rest = Unpacker::new(self.0);
         let (key, rest) = (rest.string().expect(INTACT), rest.rest());
-        if rest[0] & TABLE == 0 {
+        if rest[0] & IS_TABLE == 0 {
             let (writers, cells) = rest[1..].split_at(rest[0].into());
             let header = Header { controls: 1, count: 1, ..Header::EMPTY };
             return Record { key, header, hash_sum: None, cells, writers, directory: &[[0; 3]] };
@@ -295,7 +295,7 @@ impl<'a> Record<'a> {
 
     /// Returns the directory indexes of the elements, or an empty range if their role is not `role`.
     #[inline]
-    fn span(&self, role: Role) -> Range<usize> {
+    fn element_indexes(&self, role: Role) -> Range<usize> {
         let first = if role == self.header.role { self.header.controls.into() } else { self.len() };
         first..self.len()
     }
@@ -303,12 +303,12 @@ impl<'a> Record<'a> {
     /// The live elements of a role.
     #[inline]
     pub(super) fn iter_live(&self, role: Role) -> LiveElements<'_, 'a> {
-        LiveElements { record: self, entries: self.directory[self.span(role)].iter() }
+        LiveElements { record: self, entries: self.directory[self.element_indexes(role)].iter() }
     }
 
     /// Iterates over the live cells of a stream, which have `Role::Other`, with names from `from` to `to`, inclusive.
     pub(super) fn stream_range(&self, from: &[u8], to: &[u8]) -> LiveElements<'_, 'a> {
-        let entries = &self.directory[self.span(Role::Other)];
+        let entries = &self.directory[self.element_indexes(Role::Other)];
         let entries = &entries[entries.partition_point(|it| self.element(*it).stem < from)..];
         let entries = &entries[..entries.partition_point(|it| self.element(*it).stem <= to)];
         LiveElements { record: self, entries: entries.iter() }
@@ -316,8 +316,11 @@ impl<'a> Record<'a> {
 
     /// Returns the directory index of the cell with this name, or else the index at which to insert it.
     pub(super) fn search(&self, name: &SplitField<'_>) -> Result<usize, usize> {
-        let Range { mut start, mut end } =
-            if name.is_element() { self.span(name.role) } else { 0..self.header.controls.into() };
+        let Range { mut start, mut end } = if name.is_element() {
+            self.element_indexes(name.role)
+        } else {
+            0..self.header.controls.into()
+        };
         while start < end {
             let middle = start.midpoint(end);
             let bytes = &self.cells[offset(self.directory[middle])..];
@@ -371,7 +374,7 @@ impl<'a> Record<'a> {
     /// Builds an unpacked entry from these cells of the record.
     fn unpack_only(&self, slot: Slot, items: impl Iterator<Item = PackedCell<'a>>) -> Entry {
         let mut entry = Entry::new(Key::from(self.key), slot);
-        let mut named: Vec<(Field, _)> = Vec::new();
+        let mut cells_with_field: Vec<(Field, _)> = Vec::new();
         for item in items {
             let field = item.name().field();
             if field.is_whole_key() {
@@ -379,16 +382,17 @@ impl<'a> Record<'a> {
             } else {
                 // Pass the previous cell. If both have the same writer and causal context, they can keep those in one
                 // allocation.
-                let cell = item.unpack(named.last().map(|(_, cell)| cell).or(entry.whole.as_ref()));
-                named.reserve_exact(self.len() - named.len());
-                named.push((field, cell));
+                let cell = item
+                    .unpack(cells_with_field.last().map(|(_, cell)| cell).or(entry.whole.as_ref()));
+                cells_with_field.reserve_exact(self.len() - cells_with_field.len());
+                cells_with_field.push((field, cell));
             }
         }
-        if !named.is_empty() {
+        if !cells_with_field.is_empty() {
             // `Fields` needs all cells sorted by field. The directory has the controls first, but the fields of a
             // counter's cells sort before theirs.
-            named.sort_by(|one, other| one.0.cmp(&other.0));
-            let fields = entry.fields.insert(Box::new(Fields::sorted(named)));
+            cells_with_field.sort_by(|one, other| one.0.cmp(&other.0));
+            let fields = entry.fields.insert(Box::new(Fields::sorted(cells_with_field)));
             (fields.hash_sum, fields.is_fold_candidate) = (
                 self.hash_sum().unwrap_or_else(|| self.compute_sum()),
                 self.header.is_fold_candidate,
