@@ -108,13 +108,13 @@ impl Applier<'_> {
     /// void, and otherwise those for which the slot had no room.
     pub(crate) fn apply_calls(
         &mut self,
-        proposer: u64,
+        proposer_incarnation: u64,
         number: u64,
         ttl_start: Option<WallTime>,
         calls: Vec<CallRef<'_>>,
         actions: &mut [Action<'_>],
     ) -> Vec<(Requester, Call)> {
-        let is_own_entry = Some(proposer) == self.log.incarnation();
+        let is_own_entry = Some(proposer_incarnation) == self.log.incarnation();
         let count = calls.len();
         // Requesters wait here only for this voter's own entries, and only until it gives an entry up. A `Lease` is the
         // time from which the entry's TTLs count. The voters' clocks must confirm it before a call that has set a TTL
@@ -139,13 +139,16 @@ impl Applier<'_> {
             // Skip a void call, and tell its requester that it was not applied, so that it can be sent again. That
             // would be wrong if its ticket is spent, because an earlier copy may have been applied. Such a call
             // continues to `apply_once`, which replies without executing it.
-            if let Some(current) = call.author.and_then(|author| self.raise_cutoff_or_void(author))
+            if let Some(current_author) =
+                call.author.and_then(|author| self.raise_cutoff_or_void(author))
                 && !self.is_ticket_spent(&call)
             {
                 match requester {
-                    Some(requester) => {
-                        self.requests.return_void(requester, action.standalone_call(call), current)
-                    }
+                    Some(requester) => self.requests.return_void(
+                        requester,
+                        action.standalone_call(call),
+                        current_author,
+                    ),
                     None if is_own_entry => {}
                     None => cached_outcomes.push(Outcome::failed(Refusal::Busy)),
                 }
@@ -176,7 +179,7 @@ impl Applier<'_> {
             }
         }
         if count > 0 && cached_outcomes.len() == count {
-            self.log.outcomes.keep(proposer, number, cached_outcomes);
+            self.log.outcomes.keep(proposer_incarnation, number, cached_outcomes);
         }
         requesters
             .zip(calls.zip(actions).map(|(call, action)| action.standalone_call(call)))

@@ -102,7 +102,7 @@ pub(crate) fn merge_reports(reports: &VectorReports) -> (VersionVector, Lamport)
 }
 
 /// The most members with which `Context::fetch_from` opens rounds at once.
-const FETCHED_FROM_MAX: usize = 16;
+const FETCH_SOURCES_MAX: usize = 16;
 
 impl<'a> View<'a> {
     /// How the operator started this node.
@@ -251,7 +251,7 @@ impl Context<'_> {
         members.retain(|node| {
             self.gossip.peers().live(*node).is_some() && !self.gossip.is_receiving_from(*node)
         });
-        for node in members.into_iter().take(FETCHED_FROM_MAX) {
+        for node in members.into_iter().take(FETCH_SOURCES_MAX) {
             self.gossip.open_round(self.state, self.now, node, self.output);
         }
     }

@@ -212,16 +212,16 @@ impl Generations {
         relation: Relation,
     ) {
         // `knows` is the peer's view of the voters and of its generation.
-        let group_info = handshake.knows.as_deref();
+        let peer_view = handshake.knows.as_deref();
         let is_same = relation == Relation::Same;
         let peer_state = PeerGeneration {
             relation,
             name: handshake.entry.as_ref().filter(|_| !is_same).and_then(entry_name),
-            is_superseded: group_info.is_some_and(|info| info.lineage.superseded_by.is_some()),
-            number: group_info
+            is_superseded: peer_view.is_some_and(|info| info.lineage.superseded_by.is_some()),
+            number: peer_view
                 .map_or(Generation::default().number, |info| info.lineage.generation.number),
             epoch,
-            lost_vote: group_info.and_then(|info| info.lost_vote),
+            lost_vote: peer_view.and_then(|info| info.lost_vote),
             vector: (is_same && cx.view().is_recovering()).then(|| handshake.digest.0.clone()),
         };
         self.record_peer(cx, peer, peer_state);

@@ -46,10 +46,10 @@ mod timing;
 mod waves;
 
 /// An upper bound on an entry's overhead in a slot.
-const ENTRY_BYTES_EXTRA: usize = 1024;
+const ENTRY_OVERHEAD_BYTES: usize = 1024;
 
 /// The most requests in `Group::future_requests`: one for each slot of the largest window.
-const EARLY_REQUESTS_MAX: usize = 64;
+const FUTURE_REQUESTS_MAX: usize = 64;
 
 /// An action that the caller must carry out for the library.
 #[derive(Debug)]
@@ -107,14 +107,14 @@ pub(crate) enum Refused {
 }
 
 /// Records that are not known to be durable.
-struct Unsynced {
+struct UnsyncedRecords {
     /// The number of their last part.
     number: u64,
     bytes: usize,
     /// The library's id for these records.
     id: PersistId,
     /// The messages to send once they are durable.
-    gated_messages: Vec<(Voter, Bytes)>,
+    messages_after_sync: Vec<(Voter, Bytes)>,
 }
 
 /// One voter's instance of the consensus library, with its records and timers.
@@ -134,9 +134,9 @@ pub(crate) struct Group {
     paused_until: Time,
     /// While the primary of a pipelined log decides the slots that precede a new voter set, no timer fires before this.
     /// Otherwise every voter would propose for those slots too. It is cleared when the new set takes effect.
-    changing_until: Option<Time>,
+    voter_change_pause_until: Option<Time>,
     /// Set while timers fire but no slot is decided: when the first of them fired, and the extra delay for the next.
-    retrying: Option<(Time, Duration)>,
+    retry_backoff: Option<(Time, Duration)>,
     congestion: timing::Congestion,
     waves: waves::Waves,
     voter: Voter,
@@ -144,11 +144,11 @@ pub(crate) struct Group {
     actions: Vec<Action>,
     /// The requests, by slot, that the library has dropped because they are too far ahead of this voter's log; see
     /// `receive`.
-    early_requests: BTreeMap<u64, Bytes>,
+    future_requests: BTreeMap<u64, Bytes>,
     /// The slot below which the next truncation drops the log, with the library's state at that slot.
     next_truncation: Option<(u64, Bytes)>,
     /// The batches of records that wait for a sync, oldest first.
-    unsynced: VecDeque<Unsynced>,
+    unsynced: VecDeque<UnsyncedRecords>,
     /// The number of the last record.
     number: u64,
     /// The number of the last record that is durable.
@@ -191,7 +191,7 @@ impl Group {
     ) -> Result<Self, String> {
         let members = initial_config.voters.keys().map(|voter| NodeId(voter.0)).collect();
         let mut config = Config::new(initial_config.id, NodeId(voter.0), members, seed);
-        let bytes_max = ENTRY_BYTES_MAX + ENTRY_BYTES_EXTRA;
+        let bytes_max = ENTRY_BYTES_MAX + ENTRY_OVERHEAD_BYTES;
         config.max_batch_bytes = u32::try_from(bytes_max).expect("a few megabytes");
         // A reply can hold two batches, and the rest leaves room for headers.
         config.max_message_bytes = 2 * config.max_batch_bytes + 64 * 1024;
@@ -220,13 +220,13 @@ impl Group {
             clock_lead: Duration::ZERO,
             busy_until: now,
             paused_until: now,
-            changing_until: None,
-            retrying: None,
+            voter_change_pause_until: None,
+            retry_backoff: None,
             congestion: timing::Congestion::default(),
             waves: waves::Waves::default(),
             voter,
             actions,
-            early_requests: BTreeMap::new(),
+            future_requests: BTreeMap::new(),
             next_truncation: None,
             unsynced: VecDeque::new(),
             number,
@@ -343,10 +343,10 @@ impl Group {
             && slot >= self.committed() + self.timing.slots_accepted_ahead()
         {
             // Keep at most one large request, to bound the memory.
-            self.early_requests.retain(|_, request| request.len() <= LARGE_BYTES);
-            self.early_requests.insert(slot, bytes.clone());
-            if self.early_requests.len() > EARLY_REQUESTS_MAX {
-                self.early_requests.pop_first();
+            self.future_requests.retain(|_, request| request.len() <= LARGE_BYTES);
+            self.future_requests.insert(slot, bytes.clone());
+            if self.future_requests.len() > FUTURE_REQUESTS_MAX {
+                self.future_requests.pop_first();
             }
         }
         self.feed(now, Input::Message(bytes));
@@ -355,7 +355,7 @@ impl Group {
         let next_slot = self.committed();
         let accepted_end = next_slot + self.timing.slots_accepted_ahead();
         while let Some(first) =
-            self.early_requests.first_entry().filter(|entry| *entry.key() < accepted_end)
+            self.future_requests.first_entry().filter(|entry| *entry.key() < accepted_end)
         {
             if let (slot, bytes) = first.remove_entry()
                 && slot >= next_slot
@@ -399,13 +399,14 @@ impl Group {
     pub(crate) fn persisted(&mut self, now: Time, number: u64) -> Vec<GroupOutput> {
         let mut outputs = Vec::new();
         while self.unsynced.front().is_some_and(|first| first.number <= number) {
-            let Some(Unsynced { number, id, gated_messages, .. }) = self.unsynced.pop_front()
+            let Some(UnsyncedRecords { number, id, messages_after_sync, .. }) =
+                self.unsynced.pop_front()
             else {
                 break;
             };
             self.durable = number;
             outputs.extend(
-                gated_messages
+                messages_after_sync
                     .into_iter()
                     .map(|(to, bytes)| GroupOutput::Send(Packet { to, bytes })),
             );
@@ -430,13 +431,13 @@ impl Group {
             timing::JOINING_VOTER_DELAY + 5 * self.current_timing.lag()
         };
         // With many undecided slots, allow time for the messages of each before they are all retried.
-        let open_slots = u32::try_from(self.recorded_end() - self.committed())
+        let undecided_slots = u32::try_from(self.recorded_end() - self.committed())
             .unwrap_or(u32::MAX)
             .min(self.timing.window_slots());
-        let backoff = self.retrying.map(|(_, backoff)| backoff).unwrap_or_default();
+        let backoff = self.retry_backoff.map(|(_, backoff)| backoff).unwrap_or_default();
         Some(
             self.postpone_deadline(due + joining_delay + backoff)
-                .max(due + timing::SLOT_TIME * open_slots.saturating_sub(1)),
+                .max(due + timing::SLOT_TIME * undecided_slots.saturating_sub(1)),
         )
     }
 
@@ -452,7 +453,7 @@ impl Group {
         let after_large_proposals = self.busy_until.clamp(due, due + timing::BUSY_MAX);
         (after_large_proposals + lag)
             .max(self.paused_until)
-            .max(self.changing_until.unwrap_or_default())
+            .max(self.voter_change_pause_until.unwrap_or_default())
     }
 
     /// Adapts the timers to the links as they are now.
@@ -495,7 +496,7 @@ impl Group {
         }
         let last_hedge_at = self.library_time(now).0 + timing::HEDGE_MAX.as_nanos() as u64;
         // Other timers may be due in between, so allow more wake-ups than there are entries.
-        let wakes_max = free_slots + 2 * EARLY_REQUESTS_MAX as u64;
+        let wakes_max = free_slots + 2 * FUTURE_REQUESTS_MAX as u64;
         for _ in 0..wakes_max {
             let Some(due) = self
                 .replica
@@ -516,9 +517,10 @@ impl Group {
 
     /// Fires the timers that are due.
     pub(crate) fn wake(&mut self, now: Time) {
-        let since = self.retrying.map_or(now, |(since, _)| since);
-        let has_open_slots = self.recorded_end() > self.committed();
-        self.retrying = has_open_slots.then(|| (since, timing::backoff(now.since(since))));
+        let stalled_since = self.retry_backoff.map_or(now, |(stalled_since, _)| stalled_since);
+        let has_undecided_slots = self.recorded_end() > self.committed();
+        self.retry_backoff =
+            has_undecided_slots.then(|| (stalled_since, timing::backoff(now.since(stalled_since))));
         // The call fails only if earlier actions were not collected, and every call here collects them.
         let library_now = self.library_time(now);
         let result = self.replica.handle_timeout(library_now);
@@ -663,17 +665,22 @@ impl Group {
             match action {
                 Action::Send(out) => outputs
                     .push(GroupOutput::Send(Packet { to: Voter(out.to.0), bytes: out.bytes })),
-                Action::Persist { id, records, then: gated_messages, replace } => {
+                Action::Persist { id, records, then: messages_after_sync, replace } => {
                     // Decisions alone need no sync at once, because a voter that loses one learns it again.
                     let needs_sync_now =
-                        replace || !gated_messages.is_empty() || !are_decisions(&records);
-                    let gated_messages = gated_messages
+                        replace || !messages_after_sync.is_empty() || !are_decisions(&records);
+                    let messages_after_sync = messages_after_sync
                         .into_iter()
                         .map(|out| (Voter(out.to.0), out.bytes))
                         .collect();
                     let number = self.append_records(&records, replace);
                     let bytes = records.iter().map(Bytes::len).sum();
-                    self.unsynced.push_back(Unsynced { number, bytes, id, gated_messages });
+                    self.unsynced.push_back(UnsyncedRecords {
+                        number,
+                        bytes,
+                        id,
+                        messages_after_sync,
+                    });
                     outputs.push(GroupOutput::Persist(RecordBatch {
                         number,
                         replace,
@@ -683,11 +690,11 @@ impl Group {
                 }
                 Action::Commit { slot, entries } => {
                     self.tail_slots += 1;
-                    self.retrying = None;
+                    self.retry_backoff = None;
                     let has_next_configuration =
                         || self.configurations(slot.0 + 1).nth(1).is_some();
                     let is_changing = self.is_pipelined() && has_next_configuration();
-                    self.changing_until = is_changing
+                    self.voter_change_pause_until = is_changing
                         .then(|| self.now + timing::CHANGE_PAUSE + self.current_timing.lag());
                     let entries = entries.into_iter().map(|entry| entry.payload).collect();
                     outputs.push(GroupOutput::Commit { slot: slot.0, entries });

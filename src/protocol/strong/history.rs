@@ -137,8 +137,8 @@ impl<'a> History<'a> {
         // A successor group starts with one voter, the node that began it. If that node is also the only voter of our
         // group, our group cannot have decided anything without it. So nothing is lost by adopting the successor.
         let initiator = theirs.voters.values().next();
-        let was_alone = ledger.voter_set.values().all(|node| Some(node) == initiator);
-        if theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
+        let was_only_voter = ledger.voter_set.values().all(|node| Some(node) == initiator);
+        if theirs.succeeds.contains(&ours.id) && was_only_voter && their_ledger.epoch > epoch {
             return Some(GroupAction::AdoptSuccessor);
         }
         Some(pick_surviving_group((ours.id, ledger), (theirs.id, their_ledger)))
@@ -200,9 +200,9 @@ impl<'a> History<'a> {
                 |ledger: &Ledger| ledger.mode() == Mode::Eventual && ledger.phase == Phase::Settled;
             // Unrelated clusters all have the generation id 0, so the parent's id does not prove where the backup is
             // from.
-            let is_backups_cluster =
+            let is_source_of_backup =
                 other.has_writes_from_before(ours) || other.has_fold_that_other_missed;
-            return is_backups_cluster
+            return is_source_of_backup
                 && other.ledger.is_none_or(is_eventual)
                 && other.last_strong_epoch() < Some(ours.epoch);
         }
@@ -239,11 +239,15 @@ impl<'a> History<'a> {
 /// 3. The lower id wins.
 fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction {
     let fork = fork_epoch(ours, theirs);
-    let was_used = |(_, ledger): GroupRef<'_>| {
+    let was_strong_since_fork = |(_, ledger): GroupRef<'_>| {
         ledger.opened.as_ref().is_some_and(|strong_epoch| Some(strong_epoch.epoch) > fork)
     };
     let rank = |group @ (id, ledger): GroupRef<'_>| {
-        (was_used(group), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))
+        (
+            was_strong_since_fork(group),
+            fork.map(|_| (ledger.epoch, ledger.replaced.len())),
+            Reverse(id),
+        )
     };
     let (action, winner, loser) = if rank(ours) > rank(theirs) {
         (GroupAction::Keep, ours, theirs)
@@ -254,7 +258,7 @@ fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction
     // earlier epoch.
     let ((_, winning_ledger), (_, losing_ledger)) = (winner, loser);
     let is_loser_ahead = fork.is_some() && losing_ledger.epoch > winning_ledger.epoch;
-    if was_used(loser) || is_loser_ahead { GroupAction::StaySeparate } else { action }
+    if was_strong_since_fork(loser) || is_loser_ahead { GroupAction::StaySeparate } else { action }
 }
 
 /// Returns the epoch in which two groups forked, or `None` if they are unrelated.

@@ -241,11 +241,11 @@ impl LateWrites {
             // orphan.
             //
             // Read at wall time 0, so that no key counts as expired.
-            let cuts_stream = |(stamp, cell)| {
+            let would_delete_part_of_stream = |(stamp, cell)| {
                 is_late(ledger, stamp, &cell)
                     && deletes_part_of_stream(store, WallTime(0), stamp, &cell)
             };
-            if store.cells_among(&beyond_base(cx.state, ledger)).any(cuts_stream) {
+            if store.cells_among(&beyond_base(cx.state, ledger)).any(would_delete_part_of_stream) {
                 request_resync(cx);
                 return None;
             }

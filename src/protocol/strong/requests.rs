@@ -136,8 +136,8 @@ impl Requester {
     fn doubt_deadline(self, sent: Time, held_progress_at: Option<Time>) -> Option<Time> {
         let Self::Client(_, arrived_at) = self else { return None };
         let halfway = arrived_at + REQUEST_TIMEOUT / 2;
-        let waited_for_bytes = held_progress_at.is_some_and(|at| halfway < at && at <= sent);
-        doubt::deadline(arrived_at, sent).filter(|_| !waited_for_bytes)
+        let was_delayed_by_transfer = held_progress_at.is_some_and(|at| halfway < at && at <= sent);
+        doubt::deadline(arrived_at, sent).filter(|_| !was_delayed_by_transfer)
     }
 }
 
@@ -492,14 +492,14 @@ impl Requests {
         // The extra time for slow links.
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let mut refused: Vec<(Requester, Refusal)> = Vec::new();
-        let lacks_clocks = self
+        let has_clock_wait_timed_out = self
             .awaits_clocks_since
             .take_if(|it| cx.now.since(*it) > REQUEST_TIMEOUT + slack)
             .is_some();
         // Queued requests have had no effect yet, so they can be refused. Do that at once without a quorum, unless
         // links are just coming up. Do it too if the queued writes have waited too long for readings of the voters'
         // clocks.
-        if !has_quorum && !cx.is_linking() || lacks_clocks {
+        if !has_quorum && !cx.is_linking() || has_clock_wait_timed_out {
             self.awaits_clocks_since = None;
             let queued = self.writes.take_all().into_iter().chain(self.reads.drain(..));
             refused.extend(queued.map(|(requester, _)| (requester, Refusal::NoQuorum)));

@@ -56,14 +56,14 @@ impl RestoreBatch {
         let (mut live, mut taken, mut bytes) = (Vec::new(), 0, 0);
         while let Some(BackedUp(first)) = cells.get(taken) {
             let key = &first.cell.key;
-            let of_key =
+            let key_cells =
                 cells.range(taken..).take_while(|BackedUp(backed_up)| backed_up.cell.key == *key);
-            bytes += of_key.clone().map(|cell| cell.bytes() + CELL_BYTES_EXTRA).sum::<usize>();
+            bytes += key_cells.clone().map(|cell| cell.bytes() + CELL_BYTES_EXTRA).sum::<usize>();
             if taken > 0 && bytes > BATCH_BYTES {
                 break;
             }
-            taken += of_key.clone().count();
-            for BackedUp(backed_up) in of_key.filter(|_| !key.is_internal()) {
+            taken += key_cells.clone().count();
+            for BackedUp(backed_up) in key_cells.filter(|_| !key.is_internal()) {
                 // The log writes the cell anew, so drop what refers to its old history: the dots that its writer had
                 // seen and, for a counter's cell, the stamp of its first increment.
                 let mut cell = CellWrite { seen: Seen::default(), ..backed_up.cell.clone() };

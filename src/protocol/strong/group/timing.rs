@@ -165,8 +165,8 @@ impl Timing {
     /// How late the timers must fire on these links.
     pub(super) fn lag(self) -> Duration {
         // A write takes up to three round trips. If those fit into the shortest hedge delay, no lag is needed.
-        let covered_round_trip = HEDGE_MIN / 3;
-        LAG_ROUND_TRIPS * self.round_trip.saturating_sub(covered_round_trip)
+        let round_trip_without_lag = HEDGE_MIN / 3;
+        LAG_ROUND_TRIPS * self.round_trip.saturating_sub(round_trip_without_lag)
     }
 
     pub(super) fn configure(self, config: &mut quepaxa::Config) {

@@ -142,11 +142,11 @@ impl InputHandler<'_> {
                 unapplied.retain(|(requester, _)| *requester != Requester::GivenUp);
                 if !unapplied.is_empty() {
                     // Submit them again, ahead of the writes that were queued after them.
-                    let later = self.requests.begin_requeue();
+                    let newer_writes = self.requests.begin_requeue();
                     unapplied
                         .into_iter()
                         .for_each(|(requester, call)| self.dispatch(requester, call));
-                    self.requests.end_requeue(later);
+                    self.requests.end_requeue(newer_writes);
                 }
             }
             Entry::Open { .. } => self.apply_open(entry),

@@ -87,7 +87,7 @@ impl LateBatch {
         };
         let mut cells_by_origin: Vec<_> = late.iter().map(late_cells_of).collect();
         let mut batch = Self { seen: state.vector().to_send(), ..Self::default() };
-        let mut covered_dots = VersionVector::default();
+        let mut dots_no_longer_late = VersionVector::default();
         let mut sent_end_markers = BTreeSet::new();
         let mut bytes = 0;
         loop {
@@ -118,10 +118,10 @@ impl LateBatch {
             {
                 batch.push((marker_stamp, marker_dot, marker));
             }
-            covered_dots.insert_all(dot.origin, 1, dot.seq);
+            dots_no_longer_late.insert_all(dot.origin, 1, dot.seq);
             batch.push((stamp, dot, cell));
         }
-        (!batch.writes.is_empty()).then_some((batch, covered_dots))
+        (!batch.writes.is_empty()).then_some((batch, dots_no_longer_late))
     }
 
     /// Appends a cell, as part of the last write if it continues that write.

@@ -32,7 +32,7 @@ pub(crate) fn delete_expired(
     output: &mut Output,
 ) {
     let (state, store) = (&*writer.state, writer.state.store());
-    let Some(mut late) = store.late().cloned() else { return };
+    let Some(mut late_dots) = store.late().cloned() else { return };
     // List all keys that have expired by now, from the earliest possible (deadline, slot). A `Slot` is a key's number
     // in the store.
     let expired = store.expiring_from((0, Slot(0)), state.wall());
@@ -40,15 +40,15 @@ pub(crate) fn delete_expired(
     keys.sort_unstable();
     let end_markers = keys
         .into_iter()
-        .filter_map(|key| end_marker_for(state, ledger, &late, seen_by_peer, key))
+        .filter_map(|key| end_marker_for(state, ledger, &late_dots, seen_by_peer, key))
         .collect();
     // Stamp each marker just above the key's last write, so that it loses to anything that others wrote later.
     for (stamp, dot, cell) in backdate(state, end_markers) {
         writer.state.raise_lamport(stamp.lamport);
         writer.merge(Write::new(stamp, dot.seq, [cell]), output);
-        late.insert(dot);
+        late_dots.insert(dot);
     }
-    writer.state.store_mut().set_late(Some(late));
+    writer.state.store_mut().set_late(Some(late_dots));
 }
 
 /// Returns the stamp of an expired key's last write, and an end marker for the key. Returns `None` if a live cell of
@@ -56,7 +56,7 @@ pub(crate) fn delete_expired(
 fn end_marker_for(
     state: &Replicated,
     ledger: &Ledger,
-    late: &VersionVector,
+    late_dots: &VersionVector,
     seen_by_peer: Context<'_>,
     key: Key,
 ) -> Option<(Stamp, CellWrite)> {
@@ -64,7 +64,7 @@ fn end_marker_for(
     if !store
         .live_dots(&key)
         .into_iter()
-        .all(|dot| late.contains(dot) && !seen_by_peer.contains(dot))
+        .all(|dot| late_dots.contains(dot) && !seen_by_peer.contains(dot))
     {
         return None;
     }

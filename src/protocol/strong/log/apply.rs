@@ -77,7 +77,7 @@ impl Action<'_> {
 pub(super) struct CurrentSlot {
     /// How much of `SLOT_WRITES_BYTES_MAX` the slot has used: the bytes that it has written, plus the work of its
     /// writing scripts. One Lua instruction counts as about one byte.
-    written_bytes: usize,
+    used_bytes: usize,
     /// Whether the hard state has changed and must be recorded.
     hard_state_changed: bool,
 }
@@ -143,8 +143,7 @@ impl Log {
         // without bound. Count it only for writes. A read runs only at the voter that must answer it, so that voter
         // would reach the limit at an earlier call than the others.
         if task.step.is_write() {
-            self.current_slot.written_bytes +=
-                usize::try_from(work).unwrap_or(SLOT_WRITES_BYTES_MAX);
+            self.current_slot.used_bytes += usize::try_from(work).unwrap_or(SLOT_WRITES_BYTES_MAX);
         }
         if let Some(cell) =
             cells.iter().find(|cell| cell.bytes() > VALUE_BYTES_MAX || !cell.is_within_limits())
@@ -173,7 +172,7 @@ impl Log {
             bytes += cell.bytes();
             write_cells.push(cell);
         }
-        self.current_slot.written_bytes += bytes;
+        self.current_slot.used_bytes += bytes;
         let strong_epoch = hard_state.ledger.opened.as_mut()?;
         let seq = strong_epoch.count + 1;
         strong_epoch.count += write_cells.len() as u64;
@@ -308,7 +307,7 @@ impl Log {
             }
         };
         output.append.begin_unit();
-        self.current_slot.written_bytes = 0;
+        self.current_slot.used_bytes = 0;
 
         hard_state.ledger.slot = slot + 1;
         Some(entries)
@@ -342,7 +341,7 @@ impl Log {
 
     /// Whether the slot that is being applied may write more.
     pub(crate) fn has_room_in_slot(&self) -> bool {
-        self.current_slot.written_bytes <= SLOT_WRITES_BYTES_MAX
+        self.current_slot.used_bytes <= SLOT_WRITES_BYTES_MAX
     }
 
     /// The random number that marks the entries that this voter has proposed since its start. `None` if it does not

@@ -168,7 +168,7 @@ impl Log {
         }
         // The sole voter of a log that has not begun has nobody to ask.
         let is_log_empty = hard_state.ledger.opened.is_none() && hard_state.ledger.slot == 0;
-        if is_log_empty && is_alone_in_group(state, hard_state) {
+        if is_log_empty && is_only_voter(state, hard_state) {
             return false;
         }
         let lags_since = *catch_up.lags_since.get_or_insert(now);
@@ -337,7 +337,7 @@ impl Log {
         {
             return false;
         }
-        let is_ahead_of_sender = ledger.opened.as_ref().is_some_and(|strong_epoch| {
+        let is_ahead_of_donor = ledger.opened.as_ref().is_some_and(|strong_epoch| {
             state
                 .vector()
                 .origin(strong_epoch.origin)
@@ -348,7 +348,7 @@ impl Log {
         let extra_dots = state.vector().without(theirs);
         let has_extra_writes = hard_state.is_strong_mode()
             && state.store().cells_among(&extra_dots).any(|(_, cell)| !cell.key.is_reserved());
-        !is_ahead_of_sender && !has_extra_writes && self.can_resume_at(ledger.slot)
+        !is_ahead_of_donor && !has_extra_writes && self.can_resume_at(ledger.slot)
     }
 
     /// Adopts the donor's ledger and consensus state. The caller must have merged the donor's cells.
@@ -396,6 +396,6 @@ impl Log {
     }
 }
 
-fn is_alone_in_group(state: &Replicated, hard_state: &HardState) -> bool {
+fn is_only_voter(state: &Replicated, hard_state: &HardState) -> bool {
     hard_state.ledger.voter_set.values().all(|node| *node == state.config().node)
 }

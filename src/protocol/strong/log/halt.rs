@@ -21,8 +21,8 @@ impl Log {
     /// Stops this shard until the next start, and tells the operator the `cause`.
     pub(super) fn halt(&mut self, state: &mut Replicated, cause: &str) {
         // Keep this voter's consensus records, because later snapshots must still contain them.
-        let (number, records) = self.role.records();
-        let records = (number, records.to_vec());
+        let (last_record_number, records) = self.role.records();
+        let records = (last_record_number, records.to_vec());
         let reason = format!(
             "this node has stopped: {cause}. Another version of Quorumor may have written that. The \
              data directory is kept: start the node with that version or a newer one. If the other \

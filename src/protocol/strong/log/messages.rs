@@ -122,7 +122,7 @@ impl Log {
         state: &mut Replicated,
         hard_state: &HardState,
         peer: NodeId,
-        (from, last_record): (Voter, u64),
+        (from, last_durable_record): (Voter, u64),
         applied: u64,
         bytes: &[u8],
     ) -> bool {
@@ -135,7 +135,7 @@ impl Log {
         }
         // Accept an unknown sender without recording it. It may be a new voter, which a later slot will announce.
         if node.is_some() {
-            self.record_progress(hard_state, from, last_record, applied);
+            self.record_progress(hard_state, from, last_durable_record, applied);
         }
         true
     }
@@ -154,11 +154,12 @@ impl Log {
         self.batching.on_message(now, peer, purpose);
         // The sender of a slow-path request proposes without the primary. If its id is lower than ours, leave it to the
         // sender to replace the primary (see `takeover`), so that the two of us do not contest every slot.
-        let has_lower_id = || hard_state.ledger.voter_of(peer).is_some_and(|sender| sender < to);
-        if matches!(purpose, Purpose::SlowRequest(_)) && has_lower_id() {
+        let sender_has_lower_id =
+            || hard_state.ledger.voter_of(peer).is_some_and(|sender| sender < to);
+        if matches!(purpose, Purpose::SlowRequest(_)) && sender_has_lower_id() {
             self.defer_takeover(now);
         }
-        let is_overfull = !self.follows(hard_state) && self.is_overfull(state);
+        let has_too_many_records = !self.follows(hard_state) && self.is_overfull(state);
         let is_from_former_voter = |group: &Group| {
             Head::of(&bytes).is_some_and(|head| {
                 group
@@ -170,7 +171,7 @@ impl Log {
             // A voter that does not follow the log cannot truncate its consensus records, and this one has reached
             // their size limit. It drops the message as the network might. The others wait for this voter or continue
             // without it.
-            Some(_) if is_overfull => {}
+            Some(_) if has_too_many_records => {}
             // Drop the entries that a former voter forwards. One may be a delayed reconfiguration, which would restore
             // the old voters.
             Some(group) if purpose == Purpose::Forward && is_from_former_voter(group) => {}

@@ -83,17 +83,17 @@ impl Log {
     /// so may span several frames of the journal. Without atomicity, a crash could keep its first part, which discards
     /// the earlier records, and lose the rest.
     pub(super) fn journal_consensus_records(
-        number: u64,
-        replace: bool,
+        last_number: u64,
+        is_checkpoint: bool,
         records: &[Bytes],
         output: &mut Output,
     ) {
         let parts = parts(records);
-        let previous_number = number - parts.len() as u64;
+        let previous_number = last_number - parts.len() as u64;
         output.append.begin_unit();
         for (position, part) in (1..).zip(parts) {
             output.append.continue_unit();
-            output.append.group(previous_number + position, replace && position == 1, part);
+            output.append.group(previous_number + position, is_checkpoint && position == 1, part);
         }
         output.append.end_unit();
     }

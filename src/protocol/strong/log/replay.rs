@@ -37,7 +37,7 @@ pub(super) struct Replay {
     deadline: Time,
     /// The peers that are known to be far ahead. The first of them that the library asks becomes the replay's only
     /// source.
-    sources: BTreeSet<NodeId>,
+    peers_ahead: BTreeSet<NodeId>,
     /// The voter that was chosen as the source, and the last request that was sent to it.
     last_request: Option<(NodeId, Bytes)>,
 }
@@ -70,10 +70,10 @@ impl Log {
             let replay = Replay {
                 target: theirs.slot,
                 deadline,
-                sources: BTreeSet::new(),
+                peers_ahead: BTreeSet::new(),
                 last_request: None,
             };
-            self.replay.get_or_insert(replay).sources.insert(peer);
+            self.replay.get_or_insert(replay).peers_ahead.insert(peer);
         }
     }
 
@@ -106,7 +106,7 @@ impl Log {
             // Ask no other voter until the replay is done.
             Some(_) => is_replay_done,
             // Choose the first voter that is known to be far ahead.
-            None => is_replay_done || replay.sources.contains(&to),
+            None => is_replay_done || replay.peers_ahead.contains(&to),
         };
         if admits && !is_replay_done {
             replay.last_request = Some((to, request.clone()));

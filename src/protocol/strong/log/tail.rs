@@ -37,8 +37,8 @@ pub(crate) const OVERFULL_TAIL_BYTES: usize = 2 * FULL_TAIL_BYTES;
 
 /// The budgets for long and for full tails: the memory limit divided by `divisor`, but at least `bytes_min`. They count
 /// only the records. The consensus library uses about as much memory again.
-const LONG_TAIL_SHARE: Share = Share { divisor: 32, bytes_min: 1 << 20 };
-const FULL_TAIL_SHARE: Share = Share { divisor: 8, bytes_min: 4 << 20 };
+const LONG_TAIL_BUDGET: Share = Share { divisor: 32, bytes_min: 1 << 20 };
+const FULL_TAIL_BUDGET: Share = Share { divisor: 8, bytes_min: 4 << 20 };
 
 /// `LONG_TAIL_BUDGET` is divided evenly among the node's logs. Each gets at least this much, because each truncation
 /// costs a sync.
@@ -55,7 +55,7 @@ const AGED_BYTES_MIN: usize = 256 << 10;
 
 /// Replaces `AGED_BYTES_MIN` while a voter is down. A smaller tail is kept for that voter, because replaying it is
 /// faster than a state transfer.
-const AGED_BYTES_MIN_FOR_ABSENT: usize = 2 << 20;
+const AGED_BYTES_MIN_WITH_VOTER_DOWN: usize = 2 << 20;
 
 impl Log {
     pub(crate) fn tail_bytes(&self) -> usize {
@@ -78,7 +78,7 @@ impl Log {
         let is_up = |node: &NodeId| *node == state.config().node || peers.live(*node).is_some();
         let bytes_max_by_age = match self.tail_aged_at {
             Some(at) if at <= now && voter_set.values().all(is_up) => AGED_BYTES_MIN,
-            Some(at) if at <= now => AGED_BYTES_MIN_FOR_ABSENT,
+            Some(at) if at <= now => AGED_BYTES_MIN_WITH_VOTER_DOWN,
             _ => usize::MAX,
         };
         let bytes_max = long_tail_bytes(state).min(bytes_max_by_age);
@@ -91,17 +91,21 @@ impl Log {
         {
             return false;
         }
-        let end = group.plan_truncation();
+        let truncation_end = group.plan_truncation();
         let still_needs_slots = |(voter, node): (&Voter, &NodeId)| {
             peers.live(*node).is_some()
-                && self.progress.reported.get(voter).is_some_and(|(_, applied)| *applied < end)
+                && self
+                    .progress
+                    .reported
+                    .get(voter)
+                    .is_some_and(|(_, applied)| *applied < truncation_end)
         };
         let is_full = group.is_tail_at_least(FULL_TAIL_SLOTS, FULL_TAIL_BYTES)
-            || full_shares_used(state, group) >= 1;
+            || full_budgets_used(state, group) >= 1;
         // A truncation writes the remaining slots to the journal again. So unless the tail is full, it also waits while
         // many records are still waiting for the disk.
         let disk_lags =
-            || group.unsynced_bytes() >= LONG_TAIL_SHARE.of(state.config().memory_bytes_max);
+            || group.unsynced_bytes() >= LONG_TAIL_BUDGET.of(state.config().memory_bytes_max);
         if !is_full && (voter_set.iter().any(still_needs_slots) || disk_lags()) {
             return false;
         }
@@ -119,24 +123,24 @@ impl Log {
     /// Whether the tail exceeds `OVERFULL_TAIL_BYTES`, or it is long and the node's tails together use twice
     /// `FULL_TAIL_BUDGET`.
     pub(super) fn is_overfull(&self, state: &Replicated) -> bool {
-        let is_beyond_share = |group: &Group| {
-            group.records_bytes() >= long_tail_bytes(state) && full_shares_used(state, group) >= 2
+        let is_over_budget = |group: &Group| {
+            group.records_bytes() >= long_tail_bytes(state) && full_budgets_used(state, group) >= 2
         };
-        self.tail_bytes() > OVERFULL_TAIL_BYTES || self.group().is_some_and(is_beyond_share)
+        self.tail_bytes() > OVERFULL_TAIL_BYTES || self.group().is_some_and(is_over_budget)
     }
 }
 
 /// Returns the size in bytes at which this replica's tail counts as long.
 fn long_tail_bytes(state: &Replicated) -> usize {
     let Some(limit) = state.config().memory_bytes_max else { return LONG_TAIL_BYTES };
-    (LONG_TAIL_SHARE.of(Some(limit)) / (1 + state.other_logs().count))
+    (LONG_TAIL_BUDGET.of(Some(limit)) / (1 + state.other_logs().count))
         .clamp(LONG_TAIL_BYTES_MIN, LONG_TAIL_BYTES)
 }
 
 /// Returns the size of all the node's tails divided by `FULL_TAIL_BUDGET`, rounded down. Without a memory limit that is
 /// 0.
-fn full_shares_used(state: &Replicated, group: &Group) -> usize {
-    let share = FULL_TAIL_SHARE.of(state.config().memory_bytes_max);
+fn full_budgets_used(state: &Replicated, group: &Group) -> usize {
+    let budget = FULL_TAIL_BUDGET.of(state.config().memory_bytes_max);
     let node_bytes = group.records_bytes() + state.other_logs().bytes;
-    node_bytes / share.max(KEPT_RECORDS_MIN * group.largest_record_bytes())
+    node_bytes / budget.max(KEPT_RECORDS_MIN * group.largest_record_bytes())
 }

@@ -32,7 +32,7 @@ pub(super) struct Takeover {
     /// The first undecided slot when the attempt began.
     first_slot: u64,
     /// The first undecided slot when this voter last tried to propose empty entries.
-    filled_at_slot: Option<u64>,
+    last_tried_at_slot: Option<u64>,
     /// The attempt fills no slot before this time.
     begins_at: Time,
 }
@@ -83,20 +83,24 @@ impl Log {
     ) -> bool {
         self.refresh_primary();
         let is_silent = self.is_primary_silent(now);
-        let (own, ledger) = (state.config().node, &hard_state.ledger);
-        let is_up = |node: &NodeId| *node == own || peers.live(*node).is_some();
+        let (own_node, ledger) = (state.config().node, &hard_state.ledger);
+        let is_up = |node: &NodeId| *node == own_node || peers.live(*node).is_some();
         let mut configurations =
             self.group().into_iter().flat_map(|group| group.configurations(ledger.slot));
         let current_voters = configurations.next().unwrap_or_default();
         let is_voter_set_changing = configurations.next().is_some();
         drop(configurations);
         // A joining voter is in the ledger's voter set but not yet in `current_voters`. It cannot propose, so skip it.
-        let first_up = ledger
+        let first_voter_up = ledger
             .voter_set
             .iter()
             .find(|(voter, node)| current_voters.contains(voter) && is_up(node));
         let must_replace = |primary: NodeId| {
-            if is_up(&primary) { is_silent } else { first_up.is_some_and(|(_, node)| *node == own) }
+            if is_up(&primary) {
+                is_silent
+            } else {
+                first_voter_up.is_some_and(|(_, node)| *node == own_node)
+            }
         };
         let is_log_needed = hard_state.is_strong_mode() || is_voter_set_changing;
         let is_due = is_log_needed
@@ -110,14 +114,14 @@ impl Log {
             return false;
         }
         let new_attempt =
-            Takeover { first_slot: ledger.slot, filled_at_slot: None, begins_at: now };
+            Takeover { first_slot: ledger.slot, last_tried_at_slot: None, begins_at: now };
         let takeover = voting.takeover.get_or_insert(new_attempt);
         if ledger.slot >= takeover.first_slot + SLOTS_MAX {
             *takeover = Takeover { begins_at: now + RETRY_PAUSE, ..new_attempt };
         }
         // Having tried once, wait until a further slot is decided.
         if now < takeover.begins_at
-            || takeover.filled_at_slot.replace(ledger.slot) == Some(ledger.slot)
+            || takeover.last_tried_at_slot.replace(ledger.slot) == Some(ledger.slot)
         {
             return false;
         }

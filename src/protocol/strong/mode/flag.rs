@@ -253,7 +253,7 @@ impl Switch {
                     FlagChange::Settled
                 }
             }
-            (FlagChange::Requested(request), _) if !is_open_request(cx.view(), &request) => {
+            (FlagChange::Requested(request), _) if !is_valid_request(cx.view(), &request) => {
                 self.drop_flag_requests();
                 FlagChange::Settled
             }
@@ -423,7 +423,7 @@ fn is_since_last_switch(view: View<'_>, request: &ModeRequest) -> bool {
 }
 
 /// Whether `request` still counts: the mode has not changed since it was made, and no member has cancelled it.
-fn is_open_request(view: View<'_>, request: &ModeRequest) -> bool {
+fn is_valid_request(view: View<'_>, request: &ModeRequest) -> bool {
     let mut declarations = view.roster.declarations();
     is_since_last_switch(view, request)
         && !declarations.any(|it| it.cancelled.contains(&request.id))
@@ -439,7 +439,7 @@ fn requesters(view: View<'_>) -> Vec<NodeId> {
         }
     };
     let mut members = view.members_without(&[]);
-    members.retain(|node| request(*node).is_some_and(|request| is_open_request(view, &request)));
+    members.retain(|node| request(*node).is_some_and(|request| is_valid_request(view, &request)));
     members
 }
 

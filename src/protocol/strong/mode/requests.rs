@@ -194,9 +194,9 @@ impl SwitchRequest {
         // `before`. The target is never this large, so the entry changes nothing.
         let number = cx.state.rng().u32(MODE_CHECK_NUMBER_MIN..);
         let entry = Entry::Voters { wanted: number, before: number };
-        let is_in_flight = cx.log.propose_entry(cx.now, &entry);
+        let is_proposed = cx.log.propose_entry(cx.now, &entry);
         self.mode_check =
-            if is_in_flight { ModeCheck::Proposed(number) } else { ModeCheck::NotProposed };
+            if is_proposed { ModeCheck::Proposed(number) } else { ModeCheck::NotProposed };
     }
 
     /// Proposes the entry that begins the switch. Returns a refusal if the epoch number would overflow.
@@ -338,8 +338,8 @@ impl Switch {
         if order.to == Mode::Strong && !reaches_voters {
             return Switched::NoQuorum;
         }
-        let is_awaited = self.is_awaited(cx.view(), voters);
-        if order.dry_run && is_awaited {
+        let awaits_strong_start = self.is_awaited(cx.view(), voters);
+        if order.dry_run && awaits_strong_start {
             return Switched::Possible {
                 members: cx.view().members_without(&[]),
                 voters: Vec::new(),
@@ -351,7 +351,7 @@ impl Switch {
         if order.to == Mode::Eventual && !order.dry_run {
             self.choose_eventual_start(cx, voters);
         }
-        if is_awaited { Switched::Done { epoch } } else { Switched::Already { epoch } }
+        if awaits_strong_start { Switched::Done { epoch } } else { Switched::Already { epoch } }
     }
 
     /// Advances a request by one step. Returns its outcome, or `None` if the request must wait.

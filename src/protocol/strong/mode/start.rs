@@ -68,7 +68,7 @@ pub(super) struct FlagSwitch {
 impl FlagSwitch {
     /// Makes the pause before the next attempt count from `now`. It is called while an attempt is pending, so that the
     /// pause begins when that attempt ends.
-    fn extend_attempt(&mut self, now: Time) {
+    fn restart_retry_pause(&mut self, now: Time) {
         self.last_attempt.iter_mut().for_each(|(attempted_at, _)| *attempted_at = now);
     }
 }
@@ -112,7 +112,7 @@ impl Switch {
             Start::Strong(members) => Some((members, node)),
             _ => None,
         };
-        let is_undecided = !has_begun(view, voters) && !self.flag_switch.is_declined;
+        let is_undecided = !has_strong_mode_begun(view, voters) && !self.flag_switch.is_declined;
         gossiping_members(view)
             .into_iter()
             .filter_map(members_needed_by)
@@ -131,7 +131,7 @@ impl Switch {
             return;
         }
         if self.requests.has_pending() {
-            return self.flag_switch.extend_attempt(cx.now);
+            return self.flag_switch.restart_retry_pause(cx.now);
         }
         let awaits_since = *self.flag_switch.awaits_since.get_or_insert(cx.now);
         if self.flag_blocker(cx.view()).is_none() {
@@ -162,7 +162,7 @@ impl Switch {
     /// Queues a switch request unless one is pending. The pause between attempts doubles each time.
     pub(super) fn try_switch(&mut self, cx: &mut Context<'_>, order: SwitchOrder) {
         if self.requests.has_pending() {
-            return self.flag_switch.extend_attempt(cx.now);
+            return self.flag_switch.restart_retry_pause(cx.now);
         }
         let is_due = self.flag_switch.last_attempt.is_none_or(|(attempted_at, retries)| {
             cx.now.since(attempted_at) >= RETRY_INTERVAL * (1 << retries.min(RETRY_DOUBLINGS_MAX))
@@ -189,7 +189,7 @@ impl Switch {
     /// Declines the strong start, because an operator has chosen eventual mode. Sends new handshakes, from which the
     /// peers adopt that choice.
     pub(super) fn choose_eventual_start(&mut self, cx: &mut Context<'_>, voters: &Voters) {
-        if !has_begun(cx.view(), voters) && !self.flag_switch.is_declined {
+        if !has_strong_mode_begun(cx.view(), voters) && !self.flag_switch.is_declined {
             self.decline_strong_start(cx);
             cx.emit(Effect::HandshakeAll);
         }
@@ -231,7 +231,7 @@ impl Switch {
 }
 
 /// Whether the cluster has been in strong mode or is on its way there.
-fn has_begun(view: View<'_>, voters: &Voters) -> bool {
+fn has_strong_mode_begun(view: View<'_>, voters: &Voters) -> bool {
     let ledger = &view.hard_state.ledger;
     let is_bootstrapping = voters.is_bootstrapping();
     ledger.opened.is_some() || ledger.phase != Phase::Settled || is_bootstrapping

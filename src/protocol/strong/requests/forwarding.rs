@@ -218,9 +218,9 @@ impl Requests {
         };
         let number = self.forwarded.next_number(cx.state);
         // Send at most one batch of large requests, and then all small ones.
-        let mut large =
+        let mut large_batch =
             self.to_forward.take_large(number, |message| self.forwarded.has_message(message));
-        while let Some(batch) = large.take().or_else(|| self.to_forward.take_small()) {
+        while let Some(batch) = large_batch.take().or_else(|| self.to_forward.take_small()) {
             let author = self.terms.author(cx);
             let calls = self.forwarded.send(cx.state, cx.now, to, author, batch);
             self.send_calls(cx, to, calls);
@@ -427,9 +427,9 @@ impl Requests {
             BTreeSet::from_iter(in_doubt.map(|request| (request.message_id, request.sent_at)));
         for (message_id, sent) in messages {
             let returned = self.returned.extract_if(.., |_, (sent_at, _)| *sent_at == sent);
-            let mut behind: Waiting = returned.map(|(_, (_, request))| request).collect();
-            behind.extend(self.to_forward.take_overflow(message_id));
-            self.refuse_all(behind, Refusal::Busy);
+            let mut later_requests: Waiting = returned.map(|(_, (_, request))| request).collect();
+            later_requests.extend(self.to_forward.take_overflow(message_id));
+            self.refuse_all(later_requests, Refusal::Busy);
         }
         for request in failed {
             // If the write may still be applied, raise this node's term. The log ignores the write once it has seen the

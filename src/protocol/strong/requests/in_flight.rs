@@ -72,7 +72,7 @@ enum Attempt {
     Open,
     /// The voter has replied, or its reply will be ignored. If the request is a write that is still in flight, this
     /// copy of it was not applied and never will be.
-    Refused,
+    Closed,
     /// The link has ended, or the voter does not know the outcome.
     Lost,
 }
@@ -119,7 +119,7 @@ impl Forwarded {
         let mut was_awaited = false;
         for (asked, attempt) in &mut self.attempts {
             if *asked != voter && *attempt == Attempt::Open {
-                *attempt = Attempt::Refused;
+                *attempt = Attempt::Closed;
                 was_awaited = true;
             }
         }
@@ -144,10 +144,10 @@ impl Forwarded {
     }
 
     /// Changes the open attempt at `voter` to `end_state`. Returns false if no reply of this voter is awaited.
-    fn end_attempt(&mut self, voter: NodeId, end: Attempt) -> bool {
+    fn end_attempt(&mut self, voter: NodeId, end_state: Attempt) -> bool {
         let open = self.attempts.iter_mut().find(|attempt| **attempt == (voter, Attempt::Open));
         let Some((_, state)) = open else { return false };
-        *state = end;
+        *state = end_state;
         true
     }
 }
@@ -308,7 +308,7 @@ impl InFlight {
         self.requests.get_mut(&number).is_some_and(|request| {
             !request.is_overdue(cx, number, request.sent_at + REQUEST_TIMEOUT / 2)
                 && voters.iter().any(|other| request.can_repeat_at(*other))
-                && request.end_attempt(voter, Attempt::Refused)
+                && request.end_attempt(voter, Attempt::Closed)
         })
     }
 
@@ -322,15 +322,15 @@ impl InFlight {
         reply: &Relayed,
     ) -> Option<Forwarded> {
         let request = self.requests.get_mut(&number)?;
-        let end = if *reply == Relayed::Refused(Refusal::Unknown) {
+        let end_state = if *reply == Relayed::Refused(Refusal::Unknown) {
             Attempt::Lost
         } else {
-            Attempt::Refused
+            Attempt::Closed
         };
-        let was_open = request.end_attempt(voter, end);
-        let may_apply = request.has_attempt(Attempt::Open)
+        let was_open = request.end_attempt(voter, end_state);
+        let may_still_execute = request.has_attempt(Attempt::Open)
             || request.is_write && request.has_attempt(Attempt::Lost);
-        let is_settled = match reply {
+        let is_final = match reply {
             // A query's result counts only from a voter that is still awaited; see `pin_run`.
             Relayed::Executed { .. } if request.is_query() => was_open,
             // The log applies a write once, so its result counts from any voter that was asked.
@@ -339,9 +339,9 @@ impl InFlight {
             // log can no longer apply any copy of the call, so the other attempts do not matter.
             Relayed::Returned(call) if call.ticket != request.call.ticket => was_open,
             // A refusal is final only if no other voter may still apply the request.
-            _ => was_open && !may_apply,
+            _ => was_open && !may_still_execute,
         };
-        if !is_settled {
+        if !is_final {
             return None;
         }
         if let Some((_, since)) = self.target.as_mut().filter(|(_, since)| *since < now) {
@@ -389,19 +389,20 @@ impl InFlight {
     /// A may have a quorum by now, so a small request without an open attempt may go to A again. It gets a new number
     /// for that, because A would drop the old one as a duplicate.
     pub(super) fn on_voter_lost(&mut self, voter: NodeId) {
-        let end_attempt_and_select = |_: &u64, request: &mut Forwarded| {
+        let end_attempt_and_check_resend = |_: &u64, request: &mut Forwarded| {
             request.end_attempt(voter, Attempt::Lost)
                 && !request.is_large
                 && !request.has_attempt(Attempt::Open)
-                && request.has_attempt(Attempt::Refused)
+                && request.has_attempt(Attempt::Closed)
         };
         // Requests that shared a message still share one, under the first of their new numbers.
-        let mut new_messages = BTreeMap::new();
-        for (_, mut request) in Vec::from_iter(self.requests.extract_if(.., end_attempt_and_select))
+        let mut new_message_ids = BTreeMap::new();
+        for (_, mut request) in
+            Vec::from_iter(self.requests.extract_if(.., end_attempt_and_check_resend))
         {
             self.last_number += 1;
             request.message_id =
-                *new_messages.entry(request.message_id).or_insert(self.last_number);
+                *new_message_ids.entry(request.message_id).or_insert(self.last_number);
             // Forget the refusals, so that those voters can be asked again.
             request.attempts.retain(|(_, attempt)| *attempt == Attempt::Lost);
             self.requests.insert(self.last_number, request);

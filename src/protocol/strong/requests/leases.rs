@@ -69,7 +69,7 @@ impl Requests {
     /// refute it or the deadline has passed. Stops at the first reply that needs more readings, and requests them.
     pub(crate) fn confirm_leases(&mut self, cx: &mut RequestContext<'_>) {
         let now = cx.state.now();
-        let mut cached: Option<((Time, Time), _)> = None;
+        let mut cached_voters_time: Option<((Time, Time), _)> = None;
         while let Some(reply) = self.unconfirmed.pop_front() {
             let UnconfirmedReply { requester, lease, applied_at, .. } = reply;
             let Some((lease, arrived_at)) = lease.zip(requester.arrived_at()) else {
@@ -78,8 +78,8 @@ impl Requests {
             };
             // The calls of one entry share the readings, so compute the voters' time once per entry.
             let entry_times = (lease.proposed_at, applied_at);
-            cached.take_if(|(cached_times, _)| *cached_times != entry_times);
-            let (_, voters_time) = *cached.get_or_insert_with(|| {
+            cached_voters_time.take_if(|(cached_times, _)| *cached_times != entry_times);
+            let (_, voters_time) = *cached_voters_time.get_or_insert_with(|| {
                 (
                     entry_times,
                     cx.log.time.majority_time_after(cx.state, cx.peers, cx.hard_state, entry_times),

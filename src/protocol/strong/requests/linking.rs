@@ -28,14 +28,14 @@ impl RequestContext<'_> {
             return false;
         }
         let (config, ledger) = (self.state.config(), &self.hard_state.ledger);
-        let knows_us = |node: &&NodeId| self.peers.knows(**node, config.origin);
-        let handshaken = ledger.voter_set.values().filter(knows_us).count();
+        let knows_our_origin = |node: &&NodeId| self.peers.knows(**node, config.origin);
+        let handshaken_voters = ledger.voter_set.values().filter(knows_our_origin).count();
         match service {
             ServiceState::Propose => {
-                handshaken + 1 < ledger.majority()
+                handshaken_voters + 1 < ledger.majority()
                     || !self.log.has_quorum(self.state, self.peers, self.hard_state)
             }
-            ServiceState::Forward => handshaken == 0,
+            ServiceState::Forward => handshaken_voters == 0,
             _ => false,
         }
     }

@@ -18,7 +18,7 @@ pub(super) struct LogWait {
     pub(super) began: Time,
     /// One past the last slot that the request may have to wait for. Once the log has applied that many slots, delays
     /// of the log no longer extend the deadline. It is 0 until the first check.
-    last_slot: u64,
+    end_slot: u64,
     /// When work that the request waits for last made progress.
     progress_at: Option<Time>,
 }
@@ -59,7 +59,7 @@ impl LogDelay {
 
 impl LogWait {
     pub(super) fn new(now: Time) -> Self {
-        Self { began: now, last_slot: 0, progress_at: None }
+        Self { began: now, end_slot: 0, progress_at: None }
     }
 
     /// Extends the deadline, because the request's own bytes are being transferred.
@@ -70,10 +70,10 @@ impl LogWait {
     /// Updates the deadline's extension, and returns whether the request has timed out. Call it at every poll.
     pub(super) fn has_timed_out(&mut self, cx: &RequestContext<'_>, delay: &LogDelay) -> bool {
         let usual_deadline = self.began + REQUEST_TIMEOUT;
-        if cx.now < usual_deadline || self.last_slot == 0 {
-            self.last_slot = delay.end_slot;
+        if cx.now < usual_deadline || self.end_slot == 0 {
+            self.end_slot = delay.end_slot;
         }
-        if cx.hard_state.ledger.slot < self.last_slot {
+        if cx.hard_state.ledger.slot < self.end_slot {
             self.progress_at = self.progress_at.max(delay.delayed_at);
         }
         self.has_passed(cx, usual_deadline)

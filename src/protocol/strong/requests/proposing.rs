@@ -165,9 +165,9 @@ impl Requests {
     pub(crate) fn pad_until_reconfigured(&mut self, cx: &mut RequestContext<'_>) -> bool {
         let count_before = self.proposed.len();
         if cx.log.awaits_reconfiguration(cx.hard_state) {
-            let in_log = count_before - self.staged.len();
+            let unstaged_count = count_before - self.staged.len();
             let pipeline_depth = cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(1);
-            if 2 * in_log < pipeline_depth {
+            if 2 * unstaged_count < pipeline_depth {
                 self.propose_batch(cx, Vec::new(), SizeClass::Small);
             }
         }
@@ -322,9 +322,9 @@ impl Requests {
         // An entry has a header only if terms are in use. With a `ttl_start` of 0, relative TTLs count from the log's
         // time.
         let header = proposer.map(|proposer| {
-            let start =
+            let ttl_start =
                 self.has_ttls.then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
-            Header { proposer, cutoffs, ttl_start: start.flatten().unwrap_or_default() }
+            Header { proposer, cutoffs, ttl_start: ttl_start.flatten().unwrap_or_default() }
         });
         // From wire level 29, the replies wait until the voters' clocks confirm that `ttl_start` is not too early
         // (`leases`).

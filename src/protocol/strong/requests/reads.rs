@@ -75,7 +75,7 @@ impl Requests {
     ) {
         // `goes_to_log` is about this call alone. `needs_run_in_log` is for a read that depends on the time, or that
         // follows such a read in its run. It takes the run's queued reads with it.
-        let (goes_to_log, moves_run_to_log) = match Task::decode(&call.operation) {
+        let (goes_to_log, needs_run_in_log) = match Task::decode(&call.operation) {
             Ok(task) if call.in_order || task.step.is_write() => {
                 self.has_ttls |= task.step.uses_ttl_start();
                 (true, false)
@@ -91,7 +91,7 @@ impl Requests {
         };
         #[cfg(test)]
         let goes_to_log =
-            goes_to_log || moves_run_to_log && cx.state.has_injected_bug(InjectedBug::SplitsReads);
+            goes_to_log || needs_run_in_log && cx.state.has_injected_bug(InjectedBug::SplitsReads);
         if goes_to_log {
             return self.writes.push((requester, call));
         }
@@ -103,7 +103,7 @@ impl Requests {
             call.author = None;
         }
         self.reads.push((requester, call));
-        if moves_run_to_log {
+        if needs_run_in_log {
             let last_of_other_run = self.reads.iter().rposition(|(_, call)| call.run != self.run);
             let run = self.reads.split_off(last_of_other_run.map_or(0, |index| index + 1));
             self.is_run_logged = true;
@@ -215,11 +215,11 @@ impl Requests {
         {
             return;
         }
-        let is_majority = |voters: &[Voter]| {
+        let has_applied_majority_marks = |voters: &[Voter]| {
             let marks = voters.iter().filter_map(|voter| query.marks.get(voter));
             marks.filter(|mark| **mark <= applied).count() >= majority_of(voters.len())
         };
-        if !group.configurations(applied).all(is_majority) {
+        if !group.configurations(applied).all(has_applied_majority_marks) {
             return;
         }
         if let Some(query) = self.read_query.take() {
@@ -231,14 +231,14 @@ impl Requests {
     /// by now, the whole run goes to the log instead.
     pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
         let (wall, store) = (cx.hard_state.ledger.wall, cx.state.store());
-        let safe_after = OnceCell::new();
+        let reachable_until = OnceCell::new();
         let tasks =
             Vec::from_iter(reads.iter().map(|(_, call)| Task::decode(&call.operation).ok()));
         let (mut run_start, mut prefetched_end) = (0, 0);
         for run in reads.chunk_by(|(_, one), (_, next)| one.run == next.run) {
             let run_tasks = &tasks[run_start..run_start + run.len()];
             // Check again: time has passed since the run arrived, and a slot may have given one of its keys a TTL.
-            if run_tasks.iter().flatten().any(|task| depends_on_time(cx, task, &safe_after)) {
+            if run_tasks.iter().flatten().any(|task| depends_on_time(cx, task, &reachable_until)) {
                 self.move_reads_to_log(run.iter().cloned());
             } else {
                 for (index, ((requester, call), task)) in
@@ -270,15 +270,15 @@ impl Requests {
 fn depends_on_time(
     cx: &RequestContext<'_>,
     task: &Task<'_>,
-    safe_after: &OnceCell<Option<WallTime>>,
+    reachable_until: &OnceCell<Option<WallTime>>,
 ) -> bool {
     let (store, wall) = (cx.state.store(), cx.hard_state.ledger.wall);
     let may_be_reached = |deadline: WallTime| {
-        let safe_after = safe_after.get_or_init(|| {
+        let reachable_until = reachable_until.get_or_init(|| {
             let now = cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now)?.max(wall);
             Some(WallTime(now.0.saturating_add(EXPIRY_MARGIN_MILLISECONDS)))
         });
-        safe_after.is_none_or(|safe_after| deadline <= safe_after)
+        reachable_until.is_none_or(|reachable_until| deadline <= reachable_until)
     };
     let depends_on_ttl = || {
         let mut deadlines = task.stored_keys().filter_map(|key| store.reader().deadline(&key));

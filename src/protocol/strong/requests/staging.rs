@@ -37,7 +37,7 @@ pub(super) struct Staging {
     retry_at: Time,
     /// The time after which the entry is proposed even if some voters still lack it. It is set once a majority has the
     /// entry.
-    ready_at: Option<Time>,
+    propose_by: Option<Time>,
 }
 
 impl Staging {
@@ -70,7 +70,7 @@ impl Staging {
             receipts,
             began: cx.now,
             retry_at: cx.now + RETRY_INTERVAL,
-            ready_at: None,
+            propose_by: None,
         })
     }
 
@@ -81,9 +81,12 @@ impl Staging {
     /// Whether staging is making progress, so that the entry's requests should not time out: the entry is on its way to
     /// a voter, or a majority has it already.
     pub(super) fn is_moving(&self, cx: &RequestContext<'_>) -> bool {
-        let is_sent = |voter| cx.state.transfers().is_sending_to(voter, cx.now);
-        self.ready_at.is_some()
-            || self.receipts.iter().any(|(voter, receipt)| receipt.is_open() && is_sent(*voter))
+        let is_sending_to = |voter| cx.state.transfers().is_sending_to(voter, cx.now);
+        self.propose_by.is_some()
+            || self
+                .receipts
+                .iter()
+                .any(|(voter, receipt)| receipt.is_open() && is_sending_to(*voter))
     }
 
     /// Offers the entry to the voters that lack it. Returns whether it is time to propose it.
@@ -119,13 +122,13 @@ impl Staging {
         if voters_with_entry < cx.hard_state.ledger.majority() {
             return false;
         }
-        let ready_at = *self.ready_at.get_or_insert(cx.now + cx.now.since(self.began));
+        let propose_by = *self.propose_by.get_or_insert(cx.now + cx.now.since(self.began));
         stragglers.retain(|_, receipt| receipt.is_open());
         let is_awaited = |(voter, receipt): (&NodeId, &Receipt)| {
             receipt.is_open() && !stragglers.contains_key(voter)
         };
-        if cx.now < ready_at && self.receipts.iter().any(is_awaited) {
-            cx.log.poll_by(cx.now, ready_at);
+        if cx.now < propose_by && self.receipts.iter().any(is_awaited) {
+            cx.log.poll_by(cx.now, propose_by);
             return false;
         }
         stragglers.append(&mut self.receipts);

@@ -129,11 +129,11 @@ impl Terms {
             author.unwrap_or_else(|| Author::new(cx.state.config().node, self.own_term));
         // A node raises its term by itself only when it gives up a write. With no give-ups, it has taken the term from
         // a ledger. That cutoff is then already decided, so the read's quorum query will reflect it.
-        let is_ahead = term.give_ups > 0 && term > cx.hard_state.ledger.cutoff(node);
-        if is_ahead {
+        let must_wait = term.give_ups > 0 && term > cx.hard_state.ledger.cutoff(node);
+        if must_wait {
             self.awaited_by_reads.entry(node).or_default().advance_to(term);
         }
-        is_ahead
+        must_wait
     }
 
     /// Whether reads must still wait for a cutoff. Forgets the terms that the cutoffs have reached.
@@ -153,7 +153,7 @@ impl Terms {
         // On slow links, allow for two more round trips.
         if cx.now.since(*since) >= REQUEST_INTERVAL + cx.peers.slack.times(2, cx.now) {
             *since = cx.now;
-            let request = CutoffRequest(to_authors(self.awaited_by_reads.iter()));
+            let request = CutoffRequest(cutoffs_for_one_entry(self.awaited_by_reads.iter()));
             for node in linked_voters(cx.peers, cx.hard_state) {
                 cx.log.send_side_message(
                     cx.state,
@@ -240,12 +240,14 @@ impl Terms {
         let has_grace_elapsed =
             self.reconnected_at.is_none_or(|at| cx.now.since(at) >= RECONNECT_GRACE);
         let down = self.down.iter().filter(|_| has_grace_elapsed);
-        to_authors(self.awaited_by_reads.iter().chain(&self.requested_by_voters).chain(down))
+        cutoffs_for_one_entry(
+            self.awaited_by_reads.iter().chain(&self.requested_by_voters).chain(down),
+        )
     }
 }
 
 /// Converts (node, term) pairs into `Author`s, and keeps as many as fit into one entry.
-fn to_authors<'a>(terms: impl Iterator<Item = (&'a SenderId, &'a Term)>) -> Vec<Author> {
+fn cutoffs_for_one_entry<'a>(terms: impl Iterator<Item = (&'a SenderId, &'a Term)>) -> Vec<Author> {
     terms.map(|(node, term)| Author { node: *node, term: *term }).take(CUTOFFS_MAX).collect()
 }
 

@@ -70,14 +70,14 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
     let voters = [NodeId(2), NodeId(3)];
     let mut hard_state = HardState::default();
     hard_state.ledger.voter_set = (1..).map(Voter).zip(voters).collect();
-    for handshaken in voters {
+    for handshaken_voter in voters {
         let mut peers = Peers::default();
         for voter in voters {
-            peers.up(voter, Duration::from_millis(1), voter == handshaken);
+            peers.up(voter, Duration::from_millis(1), voter == handshaken_voter);
         }
         let chosen =
             Requests::default().ranked_voters(&state, &peers, &hard_state, &Log::default());
-        assert_eq!(chosen[0], handshaken);
+        assert_eq!(chosen[0], handshaken_voter);
     }
 }
 
@@ -99,7 +99,7 @@ fn all_requests_of_a_large_message_are_resent_together() {
     // for, so the small write does not wait behind the large one.
     assert!(
         small.oldest == small.number && small.sender != large.sender,
-        "a session would list the small write"
+        "the log would have to remember the small write's ticket"
     );
 
     let (peers, hard_state, log) = (&Peers::default(), &HardState::default(), &mut Log::default());
@@ -130,7 +130,7 @@ fn replies_to_one_run_of_reads_count_from_one_voter() {
     let read = Call::new(Operation::Keys(Keys::Size).encode(), Moment::default());
     let requests =
         Vec::from([1, 1, 1, 2].map(|run| (Requester::Internal, Call { run, ..read.clone() })));
-    let first = forwarded.send(state, Time::START, voters[0], None, requests)[0].0;
+    let first_number = forwarded.send(state, Time::START, voters[0], None, requests)[0].0;
     let (peers, hard_state, log) = (&Peers::default(), &HardState::default(), &mut Log::default());
     let (now, output) = (Time::START, &mut Output::default());
     let cx = &RequestContext { state, peers, hard_state, log, now, output };
@@ -139,15 +139,15 @@ fn replies_to_one_run_of_reads_count_from_one_voter() {
     let reply = Relayed::from(Outcome::answered(Answer::Ok));
     // The first voter answers the second read of run 1. The second voter's replies to that run are then ignored, and
     // only its reply to the other client counts.
-    assert!(forwarded.receive(now, voters[0], first + 1, &reply).is_some());
-    let accepted =
-        [0, 2, 3].map(|offset| forwarded.receive(now, voters[1], first + offset, &reply).is_some());
+    assert!(forwarded.receive(now, voters[0], first_number + 1, &reply).is_some());
+    let accepted = [0, 2, 3]
+        .map(|offset| forwarded.receive(now, voters[1], first_number + offset, &reply).is_some());
     assert_eq!(accepted, [false, false, true]);
     // A third voter that is asked now has a state at least as new as the one that the second read saw. That suits the
     // third read. But the first read must not see newer data than the second, so it keeps waiting for the first voter.
     let repeated = forwarded.resend(cx, &voters).unwrap().1.flatten().map(|(number, _)| number);
-    assert_eq!(Vec::from_iter(repeated), [first + 2]);
-    assert!(forwarded.receive(now, voters[0], first, &reply).is_some());
+    assert_eq!(Vec::from_iter(repeated), [first_number + 2]);
+    assert!(forwarded.receive(now, voters[0], first_number, &reply).is_some());
 }
 
 /// A forwarded write without an outcome normally gets `UNKNOWN` 4.5 s after it arrived, even if it was sent late. That

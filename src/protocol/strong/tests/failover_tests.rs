@@ -35,18 +35,18 @@ fn max_increment_latency(
 /// still proposes the writes and only its replies are delayed. Another voter must answer within 300 ms. Each increment
 /// counts once, even if the other voters restart before the delayed messages arrive.
 #[test]
-fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
+fn a_silent_voter_causes_no_error_and_its_late_copy_is_not_applied() {
     for (voter_index, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
         let (mut cluster, non_voter, voters) = cluster_with_non_voter();
         let silent = voters[voter_index];
         max_increment_latency(&mut cluster, non_voter, 1..4);
         cluster.on_strong_messages(move |from, to, message| {
-            let is_held = if proposes {
+            let is_delayed = if proposes {
                 from == silent && matches!(message, StrongMessage::Forwarded { .. })
             } else {
                 from == silent || to == silent
             };
-            if is_held { TestDelivery::Held } else { TestDelivery::Arrives }
+            if is_delayed { TestDelivery::Held } else { TestDelivery::Arrives }
         });
         let longest = max_increment_latency(&mut cluster, non_voter, 4..8);
         assert!(longest <= Duration::from_millis(300), "{longest:?}");
@@ -108,7 +108,7 @@ fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
 /// One voter loses its links to the other two, which still serve the non-voter's writes. Only when those two lose their
 /// link too is a write refused.
 #[test]
-fn a_voter_without_a_quorum_costs_no_error_while_another_has_one() {
+fn a_voter_without_a_quorum_causes_no_error_while_another_has_one() {
     for voter_index in 0..3 {
         let (mut cluster, non_voter, mut voters) = cluster_with_non_voter();
         let isolated_voter = voters.remove(voter_index);

@@ -34,10 +34,10 @@ fn setnx(cluster: &mut Cluster, node: usize, key: &str, value: &str) -> Answer {
 fn writes_survive_a_crash_between_a_fence_and_its_sync() {
     let mut cluster = three_members();
     let answered = Rc::new(Cell::new(false));
-    let answered_in_rule = answered.clone();
+    let answered_in_callback = answered.clone();
     cluster.on_strong_messages(move |from, _, message| {
         if from == 2 && matches!(message, StrongMessage::Fenced { .. }) {
-            answered_in_rule.set(true);
+            answered_in_callback.set(true);
         }
         TestDelivery::Arrives
     });
@@ -63,13 +63,13 @@ fn writes_survive_a_crash_between_a_fence_and_its_sync() {
 /// even while it is isolated. This holds for a voter, and for a non-voter that knows of the switch only from its fence.
 #[test]
 fn a_fenced_member_that_restarts_writes_nothing_in_the_old_epoch() {
-    for votes in [true, false] {
+    for is_voter in [true, false] {
         let mut cluster = Cluster::new(4, three_voters_without_push);
         cluster.bootstrap_group(Mode::Eventual);
         cluster.converge();
         let driver = Cluster::index_of(cluster.status()[0].primary.unwrap());
         let is_suitable = |node: &usize| {
-            *node != driver && cluster.shard(*node).hard_state().voter.is_some() == votes
+            *node != driver && cluster.shard(*node).hard_state().voter.is_some() == is_voter
         };
         let crashed = (0..4).find(is_suitable).unwrap();
         cluster.on_drained(TestDelivery::Held);
@@ -165,9 +165,9 @@ fn crash_at_step(
 ) -> Epoch {
     let mut cluster = three_members();
     let count = Rc::new(Cell::new(0));
-    let count_in_rule = count.clone();
+    let count_in_callback = count.clone();
     cluster.on_strong_messages(move |_, _, message| {
-        count_in_rule.set(count_in_rule.get() + usize::from(step(message)));
+        count_in_callback.set(count_in_callback.get() + usize::from(step(message)));
         TestDelivery::Arrives
     });
     for node in 0..3 {

@@ -271,13 +271,13 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
         // Before the partition, `isolated` runs these 12 commands. Those from index `strong_from` on go through the
         // log: the cluster switches to strong mode before them, and back after them. With `None` it never switches.
         let (eventual_lines, strong_lines) = lines.split_at(strong_from.unwrap_or(lines.len()));
-        for (lines, mode) in [(eventual_lines, Mode::Strong), (strong_lines, Mode::Eventual)] {
+        for (lines, next_mode) in [(eventual_lines, Mode::Strong), (strong_lines, Mode::Eventual)] {
             for line in lines {
                 fleet.run_command(isolated, line);
                 fleet.restart_and_write(isolated);
             }
             if strong_from.is_some() {
-                fleet.switch_mode(0, mode);
+                fleet.switch_mode(0, next_mode);
             }
         }
         fleet.settle();
@@ -464,7 +464,7 @@ fn keys_of_dropped_origins_expire() {
 fn inject_faults_during_folds(seed: u64) {
     let (mut rng, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::without_backlog(4));
     let (mut mode, mut count, mut backups) = (Mode::Eventual, 0, Vec::new());
-    let (mut members, mut has_log) = (BTreeSet::new(), false);
+    let (mut members, mut has_tried_switch) = (BTreeSet::new(), false);
     for _ in 0..40 {
         let machine = rng.usize(..4);
         // Machine 0 leads the folds. Wait until its vector changes, so that the fault comes at a step of a fold, or in
@@ -488,15 +488,15 @@ fn inject_faults_during_folds(seed: u64) {
                 if let Switched::Done { .. } = fleet.cluster.switch(machine, to) {
                     mode = to;
                 }
-                has_log = true;
+                has_tried_switch = true;
                 fleet.cluster.advance(SECOND / 10);
             }
             // Visitors and snapshots occur only before the first switch, while the cluster has no log.
-            4 if !has_log => {
+            4 if !has_tried_switch => {
                 fleet.add_and_retire_visitor();
                 count += 1;
             }
-            5 if !has_log => fleet.compact(machine),
+            5 if !has_tried_switch => fleet.compact(machine),
             6 => backups.push(fleet.backup(machine)),
             7 if !backups.is_empty() => {
                 let restored = fleet.restore(machine, &backups[rng.usize(..backups.len())]);

@@ -238,14 +238,14 @@ fn the_cluster_recovers_from_gaps_in_both_journals() {
         let (mut cluster, voter) = two_members(mode);
         let other = 1 - voter;
         let before = latest_epoch(&cluster);
-        let pieces = [0, 1].map(|node| cluster.disks[node].len());
+        let journal_lengths = [0, 1].map(|node| cluster.disks[node].len());
         cluster.write(voter, "last", "1");
         cluster.converge();
         cluster.stop(0);
         cluster.stop(1);
         // The voter loses the last write, and the other member an earlier record.
-        cluster.disks[voter].drain(pieces[voter]..);
-        cluster.disks[other].drain(pieces[other] - 2..pieces[other] - 1);
+        cluster.disks[voter].drain(journal_lengths[voter]..);
+        cluster.disks[other].drain(journal_lengths[other] - 2..journal_lengths[other] - 1);
         (0..2).for_each(|node| cluster.start_damaged(node));
         // A resync without a sound source ends after `LONELY_MAX`.
         cluster.advance(LONELY_MAX);

@@ -26,7 +26,7 @@ use crate::protocol::wire::lineage::Lineage;
 use crate::protocol::wire::strong_message::{Knows, StrongEvent};
 
 /// The consensus library puts a change of the voters into effect this many slots after the change was decided.
-const CHANGE_SLOTS: u64 = 64;
+const VOTER_CHANGE_DELAY_SLOTS: u64 = 64;
 
 impl Voters {
     /// Processes the group and ledger in a peer's handshake: adopts them if they win or are newer, and finds out
@@ -41,8 +41,14 @@ impl Voters {
         group_info: Knows,
         action: Option<GroupAction>,
     ) {
-        let Knows { initial_config, ledger, last_seen, primary, settled_voters: settled, .. } =
-            group_info;
+        let Knows {
+            initial_config,
+            ledger,
+            last_seen,
+            primary,
+            settled_voters: their_settled_voters,
+            ..
+        } = group_info;
         let Some(initial_config) = initial_config else { return adopt_epoch(cx, epoch) };
         check_lost_records(cx, peer, last_seen);
         let Some(their_ledger) = ledger else { return };
@@ -93,13 +99,15 @@ impl Voters {
             // The peer reports that no slot needs this voter's records any more (see `settled_voters`). Give up the id
             // now, rather than when the log delivers the removal: the other voters may never send that slot to a
             // removed voter.
-            Some(voter) if !settled.is_empty() && !settled.contains(&voter) => {
+            Some(voter)
+                if !their_settled_voters.is_empty() && !their_settled_voters.contains(&voter) =>
+            {
                 cx.forget_voter(StrongEvent::Unseated);
             }
             // The peer is so far ahead that the removal may already be in effect, and then this voter gets no further
             // slots. It keeps its id, because the new voters may still need its records of old slots. But it stops
             // following the log, so that `adopt_ledger` below takes the peer's ledger.
-            Some(_) if their_ledger.slot - hard_state.ledger.slot > CHANGE_SLOTS => {
+            Some(_) if their_ledger.slot - hard_state.ledger.slot > VOTER_CHANGE_DELAY_SLOTS => {
                 cx.log.stop_following(cx.state, cx.hard_state, cx.output);
             }
             _ => {}
@@ -112,8 +120,8 @@ impl Voters {
         }
         cx.log.record_peer_slots(cx.hard_state, their_ledger.slot);
         cx.log.record_primary(primary);
-        if !settled.is_empty() {
-            self.peer_settled_voters = settled;
+        if !their_settled_voters.is_empty() {
+            self.peer_settled_voters = their_settled_voters;
         }
         adopt_ledger(cx, their_ledger);
     }

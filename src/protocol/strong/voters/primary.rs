@@ -166,34 +166,35 @@ impl PrimaryChoice {
         (self.review_at, self.is_pending) = (cx.now + REVIEW_INTERVAL, false);
         // `better_since` is set again below only if this voter is still the better choice.
         let better_since = self.better_since.take().unwrap_or(cx.now);
-        let (own, ledger) = (cx.state.config().node, &cx.hard_state.ledger);
+        let (own_node, ledger) = (cx.state.config().node, &cx.hard_state.ledger);
         // To be primary, this voter must follow the log, and learn the outcomes of its own proposals. A voter that is
         // joining or leaving may not learn them.
-        let may_lead = cx.hard_state.is_strong_mode()
+        let can_be_primary = cx.hard_state.is_strong_mode()
             && cx.log.follows(cx.hard_state)
             && cx.log.learns_own_outcomes(cx.hard_state);
         self.costs
             .retain(|node, _| cx.hard_state.is_strong_mode() && ledger.voter_of(*node).is_some());
-        self.confirmed_costs.retain(|node, _| may_lead && self.costs.contains_key(node));
-        let Some(cost) = own_cost(cx.view()).filter(|_| may_lead) else {
+        self.confirmed_costs.retain(|node, _| can_be_primary && self.costs.contains_key(node));
+        let Some(cost) = own_cost(cx.view()).filter(|_| can_be_primary) else {
             (self.backoff, self.campaign_at) = (Duration::ZERO, Time::START);
             return;
         };
         // Below wire level 28 the peers cannot decode reports.
         self.is_pending = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
-        let is_first = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
+        let is_first_in_order = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
         // Reset the back-off if this voter is no longer the best choice, or if it is still primary two back-offs after
         // it won. (`campaign_at` lies one back-off after the win.)
-        let has_stayed_primary = || primary == own && self.campaign_at + self.backoff <= cx.now;
-        if !is_first || has_stayed_primary() {
+        let has_stayed_primary =
+            || primary == own_node && self.campaign_at + self.backoff <= cx.now;
+        if !is_first_in_order || has_stayed_primary() {
             (self.backoff, self.campaign_at) = (Duration::ZERO, Time::START);
         }
-        let is_preferred = self.preference.first() == Some(&own);
+        let is_preferred = self.preference.first() == Some(&own_node);
         // The preferred voter campaigns only once its peers have confirmed its cost, so that all compute the same
         // order. At this point `is_pending` means that a confirmation is missing.
         let is_better = is_preferred && !self.is_pending || self.is_far(primary);
-        if primary == own || !is_better || !is_first {
+        if primary == own_node || !is_better || !is_first_in_order {
             return;
         }
         (self.better_since, self.is_pending) = (Some(better_since), true);
@@ -206,7 +207,7 @@ impl PrimaryChoice {
                 + cx.gossip.peers().slack.times(CAMPAIGN_ROUND_TRIPS, cx.now);
             // Step 1 of the campaign. The entry has the form of a change of the voter set, but changes nothing: it adds
             // this voter, which is in the set already.
-            propose_voters(cx, Vec::from_iter(cx.hard_state.voter.map(|id| (id, Some(own)))));
+            propose_voters(cx, Vec::from_iter(cx.hard_state.voter.map(|id| (id, Some(own_node)))));
         }
     }
 
@@ -226,9 +227,9 @@ impl PrimaryChoice {
         if let Some(primary) = cx.log.primary_node(cx.hard_state).filter(|it| self.is_far(*it)) {
             let cost_millis =
                 |node: NodeId| self.costs.get(&node).map_or(0.0, |cost| cost.as_secs_f64() * 1e3);
-            let [own, theirs] = [cx.state.config().node, primary].map(cost_millis);
+            let [own_millis, primary_millis] = [cx.state.config().node, primary].map(cost_millis);
             cx.state.notify(Notice::Decision(format!(
-                "{} takes over as primary: its round trip to a majority is {own:.1} ms, against {theirs:.1} ms from {}",
+                "{} takes over as primary: its round trip to a majority is {own_millis:.1} ms, against {primary_millis:.1} ms from {}",
 cx.roster.label(cx.state.config().node),
                 cx.roster.label(primary)
             )));

@@ -44,8 +44,8 @@ impl Voters {
         let view = cx.view();
         let should_replace = is_replaceable(view) && {
             let members = view.members_without(&[]);
-            let most_senior = members.iter().min_by_key(|node| view.roster.since(**node));
-            most_senior == Some(&cx.state.config().node)
+            let longest_standing = members.iter().min_by_key(|node| view.roster.since(**node));
+            longest_standing == Some(&cx.state.config().node)
                 && members.iter().all(|it| view.is_open_to(*it))
         };
         self.quorum_lost_since = should_replace.then(|| self.quorum_lost_since.unwrap_or(cx.now));
@@ -101,13 +101,13 @@ pub(crate) fn needs_quorum(view: View<'_>) -> bool {
 /// Whether the voters have no quorum, and this member could begin a new group.
 pub(crate) fn is_replaceable(view: View<'_>) -> bool {
     let (hard_state, state) = (view.hard_state, view.state);
-    let is_lost = hard_state.has_group() && !needs_quorum(view) && !view.has_quorum();
+    let has_lost_quorum = hard_state.has_group() && !needs_quorum(view) && !view.has_quorum();
     let is_ineligible =
         view.has_lost_only_vote() || hard_state.is_superseded() || view.roster.is_leaving();
     // A member may not vouch that its data is complete if its journal is damaged or it is resyncing. `left_out` means
     // that it has missed a switch and must still resync.
     let may_lack_data = !state.may(Duty::Vouch) || hard_state.left_out;
-    is_lost
+    has_lost_quorum
         && !is_ineligible
         && !may_lack_data
         // This member must hold all writes of the last strong epoch.

@@ -70,13 +70,13 @@ impl VoterRecovery {
 ///
 /// Before it lost its records, the voter may have begun `epoch + 1` without any member hearing of it. So skip that
 /// epoch: after 2 or 3, the new log begins in 5.
-fn next_log_epoch(epoch: Epoch) -> Option<Epoch> {
+fn new_log_epoch(epoch: Epoch) -> Option<Epoch> {
     // Strong epochs are odd.
     epoch.0.checked_add(2).map(|later| Epoch(later | 1))
 }
 
 /// Returns the epoch in which the cluster resumes in `mode`, if the new log begins in the strong epoch `log_epoch`.
-fn first_epoch(log_epoch: Epoch, mode: Mode) -> Option<Epoch> {
+fn resumed_epoch(log_epoch: Epoch, mode: Mode) -> Option<Epoch> {
     match mode {
         Mode::Strong => Some(log_epoch),
         // Act as if strong mode had begun with the members' data, and had ended at once.
@@ -173,7 +173,8 @@ impl Voters {
         self.voter_recovery = None;
         let ledger = &cx.hard_state.ledger;
         let (after, mode) = ((ledger.epoch, ledger.slot), ledger.mode());
-        let epoch = next_log_epoch(ledger.epoch).and_then(|log_epoch| first_epoch(log_epoch, mode));
+        let epoch =
+            new_log_epoch(ledger.epoch).and_then(|log_epoch| resumed_epoch(log_epoch, mode));
         let (Some(initial_config), Some(epoch)) = (&cx.hard_state.initial_config, epoch) else {
             return false;
         };
@@ -201,7 +202,7 @@ impl Voters {
         else {
             return;
         };
-        let Some(log_epoch) = next_log_epoch(cx.hard_state.ledger.epoch) else { return };
+        let Some(log_epoch) = new_log_epoch(cx.hard_state.ledger.epoch) else { return };
         cx.state.raise_lamport(lamport);
         begin_log_alone(cx, log_epoch, epoch);
     }
@@ -236,8 +237,9 @@ fn begin_log_alone(cx: &mut Context<'_>, log_epoch: Epoch, epoch: Epoch) {
     cx.state.rng().fill(&mut id);
     let voter = fresh_voter(cx, &old.voter_set);
     let voters: BTreeMap<_, _> = [(voter, cx.state.config().node)].into();
-    let mut succeeds = old_config.map_or_else(Vec::new, |it| [it.succeeds, vec![it.id]].concat());
-    succeeds.drain(..succeeds.len().saturating_sub(SUCCEEDED_MAX));
+    let mut predecessors =
+        old_config.map_or_else(Vec::new, |it| [it.succeeds, vec![it.id]].concat());
+    predecessors.drain(..predecessors.len().saturating_sub(SUCCEEDED_MAX));
     let origin = log_origin(&id, log_epoch);
     let base = Digest(cx.state.vector().clone());
     let (lamport, level) = (cx.state.lamport(), cx.state.level().recorded());
@@ -253,7 +255,7 @@ fn begin_log_alone(cx: &mut Context<'_>, log_epoch: Epoch, epoch: Epoch) {
         replaced: old.replaced,
         ..Ledger::default()
     };
-    hard_state.consent(InitialConfig { id, voters, wanted, succeeds });
+    hard_state.consent(InitialConfig { id, voters, wanted, succeeds: predecessors });
     hard_state.begin_log(Some(voter));
     hard_state.clear_former_voters();
     cx.record_hard_state();

@@ -53,7 +53,7 @@ const ABSENT_VOTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a member waits for senior members to fill a vacancy. They may be unable to, so after this time it asks to
 /// be added itself.
-const YIELD_TIME: Duration = Duration::from_secs(3);
+const SENIORS_FIRST_TIME: Duration = Duration::from_secs(3);
 
 /// How long voters must be away before the set shrinks. A cluster that shuts down within this time keeps all its
 /// voters, so any majority of them can start it again.
@@ -93,7 +93,7 @@ impl Voters {
     }
 
     /// Returns a voter that has been unreachable for `ABSENT_VOTER_TIMEOUT`.
-    fn absent_voter(&self, view: View<'_>, now: Time) -> Option<Voter> {
+    fn long_absent_voter(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let is_long_away = |node: &NodeId| {
             let since = self.unreachable_since.get(node);
             since.is_some_and(|since| now.since(*since) >= ABSENT_VOTER_TIMEOUT)
@@ -106,7 +106,7 @@ impl Voters {
     ///
     /// Suppose that two of five voters stay away, and no other member can replace them. The quorum of three then needs
     /// all the remaining voters. If the two are removed, the quorum is two of three, and one more voter may fail.
-    fn voter_to_remove(&self, view: View<'_>, now: Time) -> Option<Voter> {
+    fn absent_voter_for_shrink(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.hard_state.ledger;
         // Shrink only if the operator has not chosen the number of voters. Without `--shards`, `initial_voters` is set
         // only if this node was started without `--voters`, and `are_voters_fixed` checks the other members' settings.
@@ -149,7 +149,7 @@ impl Voters {
         };
         view.votes(view.state.config().node)
             && view.has_quorum()
-            && (self.voter_to_remove(view, now).is_some()
+            && (self.absent_voter_for_shrink(view, now).is_some()
                 || group.configurations(ledger.slot).any(has_former_voter)
                 || ledger.voter_set.iter().any(has_not_applied_change))
     }
@@ -203,7 +203,9 @@ impl Voters {
             return;
         }
         let may_replace = || {
-            voter_to_replace(cx.view()).or_else(|| self.absent_voter(cx.view(), cx.now)).is_some()
+            departed_or_abstaining_voter(cx.view())
+                .or_else(|| self.long_absent_voter(cx.view(), cx.now))
+                .is_some()
         };
         let has_opening = !abstains && (has_vacancy(cx.view()) || may_replace());
         if listed_id.is_none() && !has_opening {
@@ -211,9 +213,9 @@ impl Voters {
             return Self::release_voter_id(cx);
         }
         // Let senior members ask first. `yields_since` is when this member began to wait for them.
-        if listed_id.is_none() && is_outranked(cx.view()) {
+        if listed_id.is_none() && seniors_can_fill_vacancies(cx.view()) {
             self.yields_since = Some(yields_since);
-            if cx.now.since(yields_since) < YIELD_TIME {
+            if cx.now.since(yields_since) < SENIORS_FIRST_TIME {
                 return cx.log.poll_later(cx.now);
             }
         }
@@ -276,13 +278,14 @@ impl Voters {
         let voter_set: Vec<Voter> = ledger.voter_set.keys().copied().collect();
         // Four voters tolerate no more failures than three. So a set of even size that cannot grow loses one voter,
         // unless it has only two.
-        let is_stuck_even = voter_set.len() > voters_among(cx.view(), voter_set.len()).max(2)
+        let is_even_and_cannot_grow = voter_set.len()
+            > voters_among(cx.view(), voter_set.len()).max(2)
             && !has_vacancy(cx.view());
-        let removable = self.voter_to_remove(cx.view(), cx.now);
-        let has_too_many = ledger.voter_set.len() > voters_wanted(cx.view())
-            || is_stuck_even
-            || removable.is_some();
-        let voter_to_drop = voter_to_replace(cx.view()).or(removable);
+        let absent_for_shrink = self.absent_voter_for_shrink(cx.view(), cx.now);
+        let has_too_many = ledger.voter_set.len() > voters_among_eligible(cx.view())
+            || is_even_and_cannot_grow
+            || absent_for_shrink.is_some();
+        let voter_to_drop = departed_or_abstaining_voter(cx.view()).or(absent_for_shrink);
         let can_decide = cx.view().has_quorum();
         // Once the library counts a new voter, the quorum may depend on it. So wait until it has reported, under its
         // new voter id, that it has applied the entry that added it.
@@ -336,8 +339,9 @@ impl Voters {
             // peer's request may show that the running change cannot complete. Revert it in two cases:
             // - It adds the peer under a voter id that the peer has given up since.
             // - It removes the peer, and the new set has no quorum without it.
-            let given_up = ledger.voter_of(peer).filter(|voter| !library_voters.contains(voter));
-            if let Some(voter) = given_up {
+            let abandoned_id =
+                ledger.voter_of(peer).filter(|voter| !library_voters.contains(voter));
+            if let Some(voter) = abandoned_id {
                 propose_voters(cx, vec![(voter, None)]);
             } else if library_voters.contains(&voter) && !cx.view().has_quorum() {
                 propose_voters(cx, vec![(voter, Some(peer))]);
@@ -355,9 +359,9 @@ impl Voters {
         // A vacancy alone is left to the manager too. But any voter goes on if the peer is listed under an old id, or
         // if a voter has departed or abstains. If there is also a vacancy, it may then be the one to fill it.
         let is_manager = is_manager(cx.view(), &library_voters);
-        let absent = self.absent_voter(cx.view(), cx.now).filter(|_| is_manager);
+        let absent = self.long_absent_voter(cx.view(), cx.now).filter(|_| is_manager);
         let old_id = ledger.voter_of(peer);
-        let replaceable = old_id.or_else(|| voter_to_replace(cx.view())).or(absent);
+        let replaceable = old_id.or_else(|| departed_or_abstaining_voter(cx.view())).or(absent);
         let is_eligible = may_vote(cx.view(), peer);
         let is_vacant = has_vacancy(cx.view());
         if !is_eligible || replaceable.is_none() && !(is_vacant && is_manager) {
@@ -451,30 +455,30 @@ fn eligible_members(view: View<'_>) -> impl Iterator<Item = NodeId> {
 
 /// Whether every vacancy can be filled by non-voters that are up and joined the cluster before this member. A voter
 /// that is down counts as a vacancy too.
-fn is_outranked(view: View<'_>) -> bool {
+fn seniors_can_fill_vacancies(view: View<'_>) -> bool {
     let live = || eligible_members(view).filter(|node| view.gossip.is_linked(view.state, *node));
     let vacancies =
-        voters_possible(view).saturating_sub(live().filter(|it| view.votes(*it)).count());
+        voters_among_live(view).saturating_sub(live().filter(|it| view.votes(*it)).count());
     let own_since = view.roster.since(view.state.config().node);
     let seniors = live().filter(|it| !view.votes(*it) && view.roster.since(*it) < own_since);
     seniors.count() >= vacancies.max(1)
 }
 
 /// Returns how many voters there should be, counting all eligible members, whether up or down.
-fn voters_wanted(view: View<'_>) -> usize {
+fn voters_among_eligible(view: View<'_>) -> usize {
     voters_among(view, eligible_members(view).count())
 }
 
 /// Returns how many voters there could be now, counting only the eligible members that are up. A new voter that is down
 /// would raise the majority without adding a vote.
-fn voters_possible(view: View<'_>) -> usize {
+fn voters_among_live(view: View<'_>) -> usize {
     let live = eligible_members(view).filter(|node| view.gossip.is_linked(view.state, *node));
     voters_among(view, live.count())
 }
 
 /// Whether the voter set should grow.
 pub(super) fn has_vacancy(view: View<'_>) -> bool {
-    view.hard_state.ledger.voter_set.len() < voters_possible(view)
+    view.hard_state.ledger.voter_set.len() < voters_among_live(view)
 }
 
 /// Whether this member is linked with a majority of the voters in its ledger.
@@ -499,7 +503,7 @@ fn departed_voters(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
 }
 
 /// Returns a voter whose member has left or been retired, or else one that abstains. Such a voter is to be replaced.
-fn voter_to_replace(view: View<'_>) -> Option<Voter> {
+fn departed_or_abstaining_voter(view: View<'_>) -> Option<Voter> {
     let abstaining =
         || view.roster.abstaining.iter().find_map(|it| view.hard_state.ledger.voter_of(*it));
     departed_voters(view).next().map(|(voter, _)| voter).or_else(abstaining)
@@ -518,7 +522,7 @@ pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
     let slot = view.hard_state.ledger.slot;
     let configurations = view.log.group().into_iter().flat_map(|group| group.configurations(slot));
     view.hard_state.is_strong_mode()
-        && configurations.map(<[_]>::len).fold(present, usize::min) < voters_possible(view)
+        && configurations.map(<[_]>::len).fold(present, usize::min) < voters_among_live(view)
 }
 
 /// Whether the cluster has two active members and more than one voter, so that neither member may fail. A new cluster

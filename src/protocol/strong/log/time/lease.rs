@@ -96,12 +96,17 @@ impl Timekeeper {
             return None;
         }
         let bound = |_, reading: &Reading| reading.upper_bound(state, peers);
-        let time = self.majority_time(state, peers, hard_state, state.now(), bound)?;
+        let majority = self.majority_time(state, peers, hard_state, state.now(), bound)?;
         // An estimate may have drifted by up to the allowed skew, so prefer the real readings. If the estimates lower
         // the time by more than the skew, drift is not the cause: a fast clock had set the time, and the estimates
         // complete a majority without it.
-        let is_outvoted = time.without_estimates.0 - time.wall.0 > SKEW_MILLISECONDS_MAX;
-        let start = if is_outvoted { time.wall } else { time.without_estimates };
+        let do_estimates_exclude_fast_clock =
+            majority.without_estimates.0 - majority.wall.0 > SKEW_MILLISECONDS_MAX;
+        let start = if do_estimates_exclude_fast_clock {
+            majority.wall
+        } else {
+            majority.without_estimates
+        };
         let limit = self.latest_allowed_start(state, hard_state)?;
         let is_capped = start > limit;
         let had_warned = std::mem::replace(&mut self.has_warned_of_clocks, is_capped);
@@ -135,9 +140,9 @@ impl Timekeeper {
                 || reading.requested_at >= proposed_at && reading.keeps_offset(round_trip + delay);
             is_usable.then(|| reading.lower_bound(now))
         };
-        let time = self.majority_time(state, peers, hard_state, applied_at, bound)?;
-        let limit = self.latest_allowed_start(state, hard_state).unwrap_or(time.wall);
-        Some(MajorityTime { wall: time.wall.min(limit), ..time })
+        let majority = self.majority_time(state, peers, hard_state, applied_at, bound)?;
+        let limit = self.latest_allowed_start(state, hard_state).unwrap_or(majority.wall);
+        Some(MajorityTime { wall: majority.wall.min(limit), ..majority })
     }
 
     /// The log's present time plus `LEAD_MILLISECONDS_MAX`.
@@ -158,10 +163,10 @@ impl Timekeeper {
         since: Time,
         bound: impl Fn(NodeId, &Reading) -> Option<WallTime>,
     ) -> Option<MajorityTime> {
-        let (now, own, ledger) = (state.now(), state.wall(), &hard_state.ledger);
+        let (now, own_wall, ledger) = (state.now(), state.wall(), &hard_state.ledger);
         let clock_of = |node: NodeId| {
             if node == state.config().node {
-                Some(own)
+                Some(own_wall)
             } else {
                 bound(node, self.readings.of(node)?)
             }
@@ -170,7 +175,7 @@ impl Timekeeper {
         for node in ledger.voter_set.values() {
             match clock_of(*node) {
                 Some(wall) => clocks.push(wall),
-                None => estimates.extend(self.readings.estimate(*node, own)),
+                None => estimates.extend(self.readings.estimate(*node, own_wall)),
             }
         }
         // `clocks` includes this node's, and `linked_voters` does not.

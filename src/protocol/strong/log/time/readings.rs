@@ -86,7 +86,7 @@ pub(super) struct Reading {
 pub(super) struct Readings {
     by_voter: BTreeMap<NodeId, Reading>,
     /// When a reading last showed that a voter's offset had changed. Earlier readings give no estimate.
-    steady_since: Option<Time>,
+    offset_changed_at: Option<Time>,
     /// When all voters were last asked.
     pub(super) requested_at: Option<Time>,
     /// If set, every linked voter must be asked for a reading from this time or later, even if no command needs one.
@@ -112,15 +112,16 @@ impl Reading {
     /// Returns the latest time that the voter's clock can show now. Returns `None` if the reading is old or no longer
     /// current, or if this node's clock was set since.
     pub(super) fn upper_bound(&self, state: &Replicated, peers: &Peers) -> Option<WallTime> {
-        let (now, own) = (state.now(), state.wall());
+        let (now, own_wall) = (state.now(), state.wall());
         let extrapolated = |wall| extrapolate((wall, self.requested_at), now);
         // `peers.slack` is the extra time that slow links get, here for one round trip.
         let is_recent =
             now.since(self.requested_at) <= READING_LIFETIME + peers.slack.times(1, now);
         let is_own_clock_steady =
-            own.0.abs_diff(extrapolated(self.requester_wall).0) <= SKEW_MILLISECONDS_MAX;
+            own_wall.0.abs_diff(extrapolated(self.requester_wall).0) <= SKEW_MILLISECONDS_MAX;
         let is_valid = self.is_current && is_recent && is_own_clock_steady;
-        is_valid.then(|| if self.agrees_with_own_clock() { own } else { extrapolated(self.wall) })
+        is_valid
+            .then(|| if self.agrees_with_own_clock() { own_wall } else { extrapolated(self.wall) })
     }
 
     /// Returns the earliest time that the voter's clock can show now.
@@ -131,7 +132,7 @@ impl Reading {
     /// Whether this reading shows the voter's known offset. It may exceed that offset by the allowed skew plus `delay`,
     /// the time that the request is expected to have spent in the network.
     pub(super) fn keeps_offset(&self, delay: Duration) -> bool {
-        let growth = difference(self.wall, self.requester_wall).saturating_sub(self.offset);
+        let growth = milliseconds_ahead(self.wall, self.requester_wall).saturating_sub(self.offset);
         growth <= SKEW_MILLISECONDS_MAX as i64 + delay.as_millis() as i64
     }
 
@@ -152,13 +153,13 @@ impl Readings {
 
     /// Estimates the latest time that a voter's clock can show when this node's shows `own_wall`. It assumes that the
     /// voter has kept the offset of its last reading. Returns `None` if any offset has changed since that reading.
-    pub(super) fn estimate(&self, node: NodeId, own: WallTime) -> Option<WallTime> {
-        let reading = self.of(node).filter(|it| Some(it.requested_at) >= self.steady_since)?;
-        let offset = difference(reading.wall, reading.requester_wall);
+    pub(super) fn estimate(&self, node: NodeId, own_wall: WallTime) -> Option<WallTime> {
+        let reading = self.of(node).filter(|it| Some(it.requested_at) >= self.offset_changed_at)?;
+        let offset = milliseconds_ahead(reading.wall, reading.requester_wall);
         Some(if reading.agrees_with_own_clock() {
-            own
+            own_wall
         } else {
-            WallTime(own.0.saturating_add_signed(offset))
+            WallTime(own_wall.0.saturating_add_signed(offset))
         })
     }
 
@@ -168,9 +169,9 @@ impl Readings {
     pub(super) fn check_reported_time(&mut self, state: &Replicated, node: NodeId, wall: WallTime) {
         let reading = self.of(node);
         let (offset, delay) = reading.map(|it| (it.offset, it.round_trip)).unwrap_or_default();
-        let has_other_offset = difference(wall, state.wall()).abs_diff(offset)
+        let has_other_offset = milliseconds_ahead(wall, state.wall()).abs_diff(offset)
             > STEP_MILLISECONDS_MIN + delay.as_millis() as u64;
-        let is_outdated = reading.map(|it| it.requested_at) < self.steady_since;
+        let is_outdated = reading.map(|it| it.requested_at) < self.offset_changed_at;
         if has_other_offset || is_outdated {
             self.schedule_recheck(state.now());
         }
@@ -212,7 +213,7 @@ impl Readings {
         }
         let known_offset = previous.map_or(0, |previous| previous.offset);
         // The voter read its clock at some point of the round trip, so the reading allows a range of offsets.
-        let offset_max = difference(reading.wall, reading.requester_wall);
+        let offset_max = milliseconds_ahead(reading.wall, reading.requester_wall);
         let offset_min = offset_max.saturating_sub(reading.round_trip.as_millis() as i64);
         let nearest_offset = known_offset.clamp(offset_min, offset_max);
         reading.offset = known_offset;
@@ -225,7 +226,7 @@ impl Readings {
                 .filter(|other| other.requested_at < reading.requested_at);
             earlier.for_each(|other| other.is_current = false);
             reading.offset = nearest_offset;
-            (self.steady_since, self.recheck_since) = (Some(now), Some(now));
+            (self.offset_changed_at, self.recheck_since) = (Some(now), Some(now));
         }
         self.by_voter.insert(node, reading);
     }
@@ -282,10 +283,10 @@ impl Log {
         let primary = self.primary().and_then(|voter| hard_state.node_of(voter));
         let mut others: SmallVec<[NodeId; 8]> =
             linked_voters(peers, hard_state).filter(|node| Some(*node) != primary).collect();
-        let rank =
+        let age_and_round_trip =
             |reading: &Reading| (state.now().since(reading.requested_at), reading.round_trip);
         others.sort_by_key(|node| {
-            self.time.readings.of(*node).map_or((Duration::MAX, Duration::MAX), rank)
+            self.time.readings.of(*node).map_or((Duration::MAX, Duration::MAX), age_and_round_trip)
         });
         for node in others.into_iter().take(further_voters_needed) {
             self.request_reading(state, hard_state, node, output);
@@ -305,12 +306,13 @@ impl Log {
         output: &mut Output,
     ) {
         let Some(since) = self.time.readings.recheck_since else { return };
-        let is_read = |node| self.time.readings.of(node).is_some_and(|it| it.requested_at >= since);
+        let has_new_reading =
+            |node| self.time.readings.of(node).is_some_and(|it| it.requested_at >= since);
         if !hard_state.is_strong_mode()
             || !hard_state.votes()
             || state.level().get() < LEVEL_28
             || state.now().since(since) > READING_LIFETIME
-            || linked_voters(peers, hard_state).all(is_read)
+            || linked_voters(peers, hard_state).all(has_new_reading)
         {
             self.time.readings.recheck_since = None;
         } else {
@@ -379,6 +381,6 @@ pub(crate) fn linked_voters(peers: &Peers, hard_state: &HardState) -> impl Itera
 }
 
 /// By how many milliseconds `one` is later than `other`.
-fn difference(one: WallTime, other: WallTime) -> i64 {
+fn milliseconds_ahead(one: WallTime, other: WallTime) -> i64 {
     one.0.wrapping_sub(other.0) as i64
 }

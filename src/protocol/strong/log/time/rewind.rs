@@ -83,9 +83,9 @@ impl Timekeeper {
             return;
         }
         ledger.wall = ledger.wall.max(wall);
-        let is_steady =
+        let is_no_jump =
             |expected: WallTime| ledger.wall.0.saturating_sub(expected.0) <= STEP_MILLISECONDS_MIN;
-        let jumped = !time.extrapolated(now).is_some_and(is_steady);
+        let jumped = !time.extrapolated(now).is_some_and(is_no_jump);
         // The log has used one Lamport counter for each of the `count` cells that it has written in this strong epoch.
         if jumped && let Some(strong_epoch) = &ledger.opened {
             time.jumped_at = Some(now);
@@ -169,7 +169,7 @@ impl Log {
         // Returns the cell to write for one key with a deadline, if any. It deletes a key that had expired or that a
         // flush hides, and moves back a deadline that was computed from the wrong time. A `Slot` is a key's number in
         // the store.
-        let adjust = |(deadline, slot): (u64, Slot)| {
+        let cell_for_deadline = |(deadline, slot): (u64, Slot)| {
             let key = state.store().key_at(slot)?;
             let stamp = state.store().deadline_stamp(&key)?;
             let (field, content) = if deadline <= old_time.0 || state.store().is_flushed(&key) {
@@ -187,7 +187,7 @@ impl Log {
         let later_deadlines = state
             .store()
             .expiring_from((new_time.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
-        let mut cells: Vec<_> = later_deadlines.filter_map(adjust).collect();
+        let mut cells: Vec<_> = later_deadlines.filter_map(cell_for_deadline).collect();
         // The store's order differs between voters, so sort the cells to give each the same dot everywhere.
         cells.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         let notice = Notice::Warning(format!(
