@@ -21,7 +21,7 @@ use crate::protocol::model::time::Time;
 const IDLE_BYTES_MAX: usize = 48 << 20;
 
 /// The size limit for idle parts under `--max-memory`: a sixteenth of it, but at least 4 MiB.
-const IDLE_SHARE: Share = Share { divisor: 16, bytes_min: 4 << 20 };
+const IDLE_MEMORY_FRACTION: Share = Share { divisor: 16, bytes_min: 4 << 20 };
 /// If parts are large, that limit is raised so that the largest idle part would fit this many times. It never exceeds
 /// `IDLE_BYTES_MAX`.
 const IDLE_PARTS_MIN: usize = 3;
@@ -31,10 +31,10 @@ const SWEEP_DIVISOR: usize = 4;
 
 /// How long a message's parts stay cached, per byte of the message, so that the other voters can fetch them too. This
 /// is the transfer time at 2 Mbit/s.
-const TIME_PER_BYTE: Duration = Duration::from_micros(4);
+const LIFETIME_PER_BYTE: Duration = Duration::from_micros(4);
 
-/// The upper limit on the time computed from `TIME_PER_BYTE`.
-const TIME_MAX: Duration = Duration::from_secs(30);
+/// The upper limit on the time computed from `LIFETIME_PER_BYTE`.
+const EXTRA_LIFETIME_MAX: Duration = Duration::from_secs(30);
 
 /// Identifies a part by its length (`bytes`) and two hashes. Names sort by length first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -114,7 +114,8 @@ impl CachedPart {
 /// Returns how long to cache the parts of a message of size `bytes`. `stall_timeout` is the time without progress after
 /// which a transfer on the link counts as stalled.
 pub(super) fn lifetime(bytes: usize, stall_timeout: Duration) -> Duration {
-    stall_timeout + TIME_MAX.min(TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX))
+    stall_timeout
+        + EXTRA_LIFETIME_MAX.min(LIFETIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX))
 }
 
 impl Cache {
@@ -199,7 +200,7 @@ impl Cache {
     /// Returns the size limit for idle parts. With `--max-memory` of 128 MiB it is 8 MiB, but 48 MiB if the largest
     /// idle part has 16 MiB.
     fn idle_bytes_max(&self, largest_idle_bytes: usize) -> usize {
-        IDLE_SHARE
+        IDLE_MEMORY_FRACTION
             .of(self.memory_limit)
             .max(IDLE_PARTS_MIN * largest_idle_bytes)
             .min(IDLE_BYTES_MAX)
@@ -218,7 +219,7 @@ mod tests {
         for checksum in 0..500 {
             let part =
                 Part { name: PartName { bytes, checksum, hash: [0; 32] }, bytes: Bytes::new() };
-            cache.insert(Time::START, &Arc::new(part), TIME_MAX);
+            cache.insert(Time::START, &Arc::new(part), EXTRA_LIFETIME_MAX);
             peak = peak.max(cached_bytes(&cache));
         }
         cache.sweep(Time::START);

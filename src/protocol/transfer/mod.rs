@@ -88,11 +88,11 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 ///
 /// The lost peer may have been a primary, and replacing a primary takes over 100 round trips. If each of them waited
 /// behind the pieces, clients would time out. The pause lets the queues drain.
-const FAILOVER_TICKS: u8 = 3;
+const FAILOVER_PAUSE_TICKS: u8 = 3;
 
 /// A node reports a shard's transfers to its peers only if it has already seen progress in that shard within this many
 /// ticks.
-const CONTINUING_TICKS: u32 = 3;
+const RECENT_PROGRESS_TICKS: u32 = 3;
 
 /// A node's transfers in both directions. Clones share their state.
 #[derive(Clone, Debug, Default)]
@@ -145,7 +145,7 @@ struct State {
     /// Until this time a `link test` is running. Other members' transfers may then fill the network's queues, so this
     /// node puts a longer round trip down to load, and not to a slower link.
     link_test_until: Time,
-    /// The ticks until pieces are sent again; see [`FAILOVER_TICKS`].
+    /// The ticks until pieces are sent again; see [`FAILOVER_PAUSE_TICKS`].
     paused_ticks: u8,
 }
 
@@ -167,7 +167,7 @@ impl Transfers {
         let mut state = self.0.lock();
         state.links.remove(&peer);
         if state.queue_delay.is_long() && state.links.values().any(|it| !it.is_empty()) {
-            state.paused_ticks = FAILOVER_TICKS;
+            state.paused_ticks = FAILOVER_PAUSE_TICKS;
         }
         // The lost peer may have been forwarding stripes. Its failure would have made stripes look slower than they
         // are, so discard what the trial has measured.
@@ -411,14 +411,16 @@ impl State {
         let outgoing = || links.values().flat_map(|link| link.active_offers(now));
         // Report a shard only if it was already active before this tick, so that a short transfer causes no broadcast.
         let was_already_active = |shard: &ShardId| {
-            last_progress.get(shard).is_some_and(|at| now.since(*at) <= CONTINUING_TICKS * TICK)
+            last_progress
+                .get(shard)
+                .is_some_and(|at| now.since(*at) <= RECENT_PROGRESS_TICKS * TICK)
         };
         // Leave out pushes, because no request waits for them.
-        let awaited =
+        let shards_to_report =
             outgoing().filter(|(shard, kind)| *kind != Kind::Push && was_already_active(shard));
-        let awaited = BTreeSet::from_iter(awaited.map(|(shard, _)| shard));
-        if !awaited.is_empty() {
-            let frame = Frame::Moving(awaited);
+        let shards_to_report = BTreeSet::from_iter(shards_to_report.map(|(shard, _)| shard));
+        if !shards_to_report.is_empty() {
+            let frame = Frame::Moving(shards_to_report);
             links.keys().for_each(|peer| actions.send_control(*peer, &frame));
         }
         last_progress.extend(

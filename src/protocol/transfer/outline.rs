@@ -116,9 +116,9 @@ impl<'a> MessageSplitter<'a> {
     ) {
         if batch.len() >= ENTRY_BYTES_MIN {
             let start = self.offset(batch);
-            self.split_at(start, LARGE_BYTES);
+            self.advance_to(start, LARGE_BYTES);
             entries.for_each(|entry| self.split_entry(entry));
-            self.split_at(start + batch.len(), ENTRY_BYTES_MIN);
+            self.advance_to(start + batch.len(), ENTRY_BYTES_MIN);
         }
     }
 
@@ -126,9 +126,9 @@ impl<'a> MessageSplitter<'a> {
     pub(super) fn split_entry(&mut self, entry: &[u8]) {
         if entry.len() >= ENTRY_BYTES_MIN {
             let start = self.offset(entry);
-            self.split_at(start, ENTRY_BYTES_MIN);
+            self.advance_to(start, ENTRY_BYTES_MIN);
             large_arguments(entry).for_each(|value| self.split_value(value, ENTRY_BYTES_MIN));
-            self.split_at(start + entry.len(), ENTRY_BYTES_MIN);
+            self.advance_to(start + entry.len(), ENTRY_BYTES_MIN);
         }
     }
 
@@ -156,7 +156,7 @@ impl<'a> MessageSplitter<'a> {
 
     /// Processes the rest of the message. Returns `None` if the message has no parts, and so is sent unchanged.
     pub(crate) fn split_rest(mut self) -> Option<Self> {
-        self.split_at(self.message.len(), LARGE_BYTES);
+        self.advance_to(self.message.len(), LARGE_BYTES);
         (!self.parts.is_empty()).then_some(self)
     }
 
@@ -195,12 +195,12 @@ impl<'a> MessageSplitter<'a> {
     /// of them, and otherwise stay inline.
     fn split_value(&mut self, value: &[u8], gap_bytes_min: usize) {
         let start = self.offset(value);
-        self.split_at(start, gap_bytes_min);
-        self.split_at(start + value.len(), 1);
+        self.advance_to(start, gap_bytes_min);
+        self.advance_to(start + value.len(), 1);
     }
 
     /// Advances to `end`. The bytes passed become a part if there are at least `bytes_min`, and otherwise stay inline.
-    fn split_at(&mut self, end: usize, bytes_min: usize) {
+    fn advance_to(&mut self, end: usize, bytes_min: usize) {
         let range = std::mem::replace(&mut self.position, end)..end;
         self.parts.extend((range.len() >= bytes_min).then_some(range));
     }

@@ -110,11 +110,11 @@ impl Queue {
     /// Returns the range to send the next piece from. That is normally the first in the sending order. But if a much
     /// shorter part is queued, it gets every second piece, so that a small value does not wait for a huge one.
     pub(super) fn front(&self) -> Option<(Key, &QueuedRange)> {
-        let (oldest, shortest) = (self.order.values().next()?, self.ready.keys().next()?);
-        let ((oldest_name, _), (shortest_name, _)) = (oldest, shortest);
+        let (first, shortest) = (self.order.values().next()?, self.ready.keys().next()?);
+        let ((first_name, _), (shortest_name, _)) = (first, shortest);
         let overtakes =
-            !self.has_overtaken && shortest_name.bytes <= oldest_name.bytes / OVERTAKING_RATIO;
-        let key = *if overtakes { shortest } else { oldest };
+            !self.has_overtaken && shortest_name.bytes <= first_name.bytes / OVERTAKING_RATIO;
+        let key = *if overtakes { shortest } else { first };
         Some((key, self.ready.get(&key)?))
     }
 

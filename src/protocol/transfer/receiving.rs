@@ -77,7 +77,7 @@ struct ParkedMessage {
     supports_stripes: bool,
     /// How long the message's parts stay cached.
     lifetime: Duration,
-    since: Time,
+    parked_at: Time,
     /// How much this message has added to `parked_bytes`.
     bytes: usize,
     offer: Offer,
@@ -203,11 +203,11 @@ impl Receiving {
         }
         // `present` collects the parts that the offer includes or the cache has. `missing` first lists all parts, and
         // `add_part` below removes the present ones.
-        let (mut present, mut missing, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+        let (mut present, mut missing, mut inline_bytes) = (Vec::new(), BTreeSet::new(), 0);
         for segment in &mut offer.segments {
             let (name, part) = match segment {
                 Segment::Inline(inline) => {
-                    bytes += inline.len();
+                    inline_bytes += inline.len();
                     continue;
                 }
                 Segment::Named(name) => (*name, cache.get(*name)),
@@ -226,8 +226,8 @@ impl Receiving {
             stall_timeout,
             supports_stripes,
             lifetime,
-            since: now,
-            bytes,
+            parked_at: now,
+            bytes: inline_bytes,
             offer,
             parts,
             missing,
@@ -474,8 +474,8 @@ impl Receiving {
 
     /// Drops parked messages, and the fetches that no remaining message needs.
     fn drop_where(&mut self, should_drop: impl Fn(&ParkedMessage) -> bool) {
-        let lost = self.parked.extract_if(.., |_, it| should_drop(it));
-        self.parked_bytes -= lost.map(|(_, it)| it.bytes).sum::<usize>();
+        let dropped = self.parked.extract_if(.., |_, it| should_drop(it));
+        self.parked_bytes -= dropped.map(|(_, it)| it.bytes).sum::<usize>();
         self.fetches.retain(|_, fetch| {
             fetch.waiters.retain(|key| self.parked.contains_key(key));
             !fetch.waiters.is_empty()
@@ -485,7 +485,7 @@ impl Receiving {
     /// Drops the messages that have been parked for `WAIT_MAX`, and requests stalled parts and stripes again. If a
     /// part's source has gone silent or disconnected, the next peer that has offered the part becomes its source.
     pub(super) fn tick(&mut self, now: Time, actions: &mut Actions) {
-        self.drop_where(|it| now.since(it.since) >= WAIT_MAX);
+        self.drop_where(|it| now.since(it.parked_at) >= WAIT_MAX);
         let mut wanted = BTreeMap::<_, Vec<_>>::new();
         for (name, fetch) in &mut self.fetches {
             let waiters = || fetch.waiters.iter().filter_map(|key| self.parked.get(key));

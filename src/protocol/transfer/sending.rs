@@ -81,7 +81,7 @@ const SHORT_PIECE_BYTES: usize = 16 << 10;
 const PIECES_PER_WINDOW: usize = 4;
 
 /// After this many stall timeouts, the window stops waiting for an acknowledgement.
-const STALLS_BEFORE_MARK_EXPIRY: u32 = 3;
+const STALL_TIMEOUTS_PER_ACK: u32 = 3;
 
 /// The time that striping costs in addition to its round trips.
 const STRIPING_OVERHEAD: Duration = Duration::from_millis(4);
@@ -269,10 +269,10 @@ impl Sending {
         let receiver_index = forwarders.iter().position(|it| *it == to && self.supports_stripes());
         // A consensus message has forwarders only so that a lagging voter can fetch its parts from other peers. That
         // voter forwards nothing itself.
-        let is_striped = receiver_index.is_some() && kind != Kind::Log;
+        let is_forwarder = receiver_index.is_some() && kind != Kind::Log;
         // The other receivers wait for this one to fetch and forward its stripe. So a part that is large enough for
         // stripes is only named, and never carried.
-        let carried_bytes_max = if is_striped {
+        let carried_bytes_max = if is_forwarder {
             carried_bytes_max.min(STRIPED_BYTES_MIN - 1)
         } else {
             carried_bytes_max
@@ -280,7 +280,7 @@ impl Sending {
         let OfferContent { segments, named, new_parts, carried } =
             self.build_content(now, to, outline, carried_bytes_max, cache);
         let receipt = Receipt::default();
-        let is_in_trial = is_striped && new_parts.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN);
+        let is_in_trial = is_forwarder && new_parts.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN);
         // An open offer keeps its named parts in the cache. That is needed if the peer will probably request some. It
         // is also a precaution if the named parts are large, because the peer may have dropped them from its own cache.
         // The offer of a staged entry is always opened, because the caller waits for its receipt.
@@ -566,20 +566,21 @@ impl Sending {
     ) -> BTreeSet<u64> {
         let is_queued_unsent =
             |name: &PartName| self.withdrawable.contains(name) && self.queue.has_ready_range(*name);
-        let is_stale = |(_, open): &(&u64, &OpenOffer)| {
+        let is_obsolete = |(_, open): &(&u64, &OpenOffer)| {
             open.shard == shard
                 && !open.new_parts.is_empty()
                 && open.new_parts.iter().all(is_queued_unsent)
                 && matches!(&open.subject, Subject::Cells(dots) if !dots.iter().any(|dot| is_kept(*dot)))
         };
-        let stale = BTreeSet::from_iter(self.offers.iter().filter(is_stale).map(|(id, _)| *id));
-        for id in &stale {
+        let obsolete =
+            BTreeSet::from_iter(self.offers.iter().filter(is_obsolete).map(|(id, _)| *id));
+        for id in &obsolete {
             self.close_offer(*id)
                 .into_iter()
                 .flat_map(|it| it.new_parts)
                 .for_each(|name| self.queue.remove_part(name));
         }
-        stale
+        obsolete
     }
 
     /// Whether a later [`Self::withdraw`] could find anything.
@@ -621,7 +622,7 @@ impl Sending {
     pub(super) fn tick(&mut self, now: Time, receiving: &Receiving) {
         let id_at_last_tick = std::mem::replace(&mut self.id_at_last_tick, self.last_id);
         self.queue.sweep(id_at_last_tick, |name| receiving.assembly(name).is_some());
-        self.window.expire(now, STALLS_BEFORE_MARK_EXPIRY * self.stall_timeout());
+        self.window.expire(now, STALL_TIMEOUTS_PER_ACK * self.stall_timeout());
         if self.last_progress.is_some_and(|at| now.since(at) >= OFFER_TIMEOUT) {
             self.queue = Queue::default();
         }

@@ -122,13 +122,13 @@ pub(super) fn catch_up_forwarders(
 ) -> Vec<NodeId> {
     let large = outline.names().filter(|it| it.bytes >= STRIPED_BYTES_MIN);
     let is_eligible = |peer: &NodeId| links.get(peer).is_some_and(|it| it.should_stripe(now));
-    let holders = BTreeSet::from_iter(
+    let caching_peers = BTreeSet::from_iter(
         large.flat_map(|it| cache.holders(it)).filter(|it| **it != to && is_eligible(it)),
     );
-    if holders.is_empty() || !is_eligible(&to) {
+    if caching_peers.is_empty() || !is_eligible(&to) {
         return Vec::new();
     }
-    [&to].into_iter().chain(holders).copied().take(STRIPES_MAX).collect()
+    [&to].into_iter().chain(caching_peers).copied().take(STRIPES_MAX).collect()
 }
 
 impl Striping {

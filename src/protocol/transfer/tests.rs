@@ -30,7 +30,7 @@ struct Mesh {
     frames: VecDeque<(usize, usize, Bytes)>,
     delivered_bytes: usize,
     /// Whether node 0 first measures how fast whole copies are, as a real sender does, before it uses stripes.
-    writer_probes: bool,
+    measures_whole_copies: bool,
     /// The messages that any node has received completely, in that order.
     arrived: Vec<Vec<u8>>,
 }
@@ -54,7 +54,7 @@ impl Mesh {
         }
         let (writer, receivers) = (&self.nodes[0], Vec::from_iter((1..NODES as u128).map(NodeId)));
         // Unless it is to be measured, set the rate of whole copies to 0, so that stripes always count as faster.
-        for link in writer.0.lock().links.values_mut().filter(|_| !self.writer_probes) {
+        for link in writer.0.lock().links.values_mut().filter(|_| !self.measures_whole_copies) {
             link.trial_stats.set_rate(self.now, 0, TICK);
         }
         // Time spent in the mesh's single queue must count as queueing delay, not as round-trip time.
@@ -197,8 +197,10 @@ fn disturb_frame(frame: Bytes, rng: &mut fastrand::Rng) -> Vec<Bytes> {
 #[test]
 fn stripes_arrive_intact_although_frames_are_lost_repeated_or_cut_short() {
     for seed in 0..20 {
-        let (mut mesh, mut rng) =
-            (Mesh { writer_probes: seed >= 10, ..Mesh::default() }, fastrand::Rng::with_seed(seed));
+        let (mut mesh, mut rng) = (
+            Mesh { measures_whole_copies: seed >= 10, ..Mesh::default() },
+            fastrand::Rng::with_seed(seed),
+        );
         let values = [value(1, rng.usize(100_000..300_000)), value(2, rng.usize(9_000..150_000))];
         let message = message(0, &values);
         mesh.push(&message, |_, _| direct_link(28));

@@ -65,10 +65,10 @@ pub(super) struct StripeTrial {
     /// The start times of the running probe's last intervals, or `None` if no probe is running.
     probe: Option<Vec<Time>>,
     /// The time by which the receivers should have switched to stripes after the last probe.
-    settled_at: Time,
+    striping_from: Time,
     /// Until when another node's transfer is taken to be using the network too. The probed rates do not apply
     /// meanwhile.
-    shared_until: Time,
+    other_traffic_until: Time,
 }
 
 /// The trial's measurements and result for one receiver.
@@ -114,11 +114,11 @@ impl FetchPeriod {
 #[derive(Clone, Copy, Debug, Default)]
 struct StripeSample {
     /// All bytes that arrived, from this node or from forwarders.
-    striped: f32,
+    arrived_bytes: f32,
     /// The portion of `arrived_bytes` that came directly from this node.
-    direct: f32,
+    direct_bytes: f32,
     /// The bytes that whole copies would have delivered in the same time, at the probed rates.
-    probed: f32,
+    predicted_bytes: f32,
     time: Duration,
 }
 
@@ -128,38 +128,43 @@ struct StripeSample {
 struct Lifetime {
     until: Time,
     /// How many more large values the result lasts for.
-    values: u8,
+    values_left: u8,
 }
 
 impl Lifetime {
     fn starting_at(now: Time) -> Self {
-        Self { until: now + RATE_LIFETIME, values: LIFETIME_VALUES }
+        Self { until: now + RATE_LIFETIME, values_left: LIFETIME_VALUES }
     }
 
     fn is_valid(self, now: Time) -> bool {
-        now < self.until || self.values > 0
+        now < self.until || self.values_left > 0
     }
 }
 
 impl StripeSample {
     fn add(self, other: Self) -> Self {
         Self {
-            striped: self.striped + other.striped,
-            direct: self.direct + other.direct,
-            probed: self.probed + other.probed,
+            arrived_bytes: self.arrived_bytes + other.arrived_bytes,
+            direct_bytes: self.direct_bytes + other.direct_bytes,
+            predicted_bytes: self.predicted_bytes + other.predicted_bytes,
             time: self.time + other.time,
         }
     }
 
     fn halved(self) -> Self {
-        let Self { striped, direct, probed, time } = self;
-        Self { striped: striped / 2.0, direct: direct / 2.0, probed: probed / 2.0, time: time / 2 }
+        let Self { arrived_bytes, direct_bytes, predicted_bytes, time } = self;
+        Self {
+            arrived_bytes: arrived_bytes / 2.0,
+            direct_bytes: direct_bytes / 2.0,
+            predicted_bytes: predicted_bytes / 2.0,
+            time: time / 2,
+        }
     }
 
     /// Estimates the bytes that whole copies would have delivered. A short probe may underestimate the rate. But whole
     /// copies would have delivered at least as much as this node did send directly, so that is a lower bound.
     fn whole_copy_bytes(self) -> f32 {
-        self.probed.max(self.direct)
+        self.predicted_bytes.max(self.direct_bytes)
     }
 
     /// Whether the sample, which is the sum over this many receivers, spans enough time for a decision.
@@ -174,7 +179,7 @@ fn gains_too_little(samples: impl Iterator<Item = StripeSample>) -> bool {
         samples.fold((0, StripeSample::default()), |(count, sum), it| (count + 1, sum.add(it)));
     sum.is_long_enough(count)
         && sum.whole_copy_bytes() >= count as f32 * SAMPLE_BYTES_MIN
-        && sum.striped < GAIN_MIN * sum.whole_copy_bytes()
+        && sum.arrived_bytes < GAIN_MIN * sum.whole_copy_bytes()
 }
 
 impl TrialStats {
@@ -191,7 +196,7 @@ impl TrialStats {
     /// result's lifetime.
     pub(super) fn count_value(&mut self) {
         for lifetime in [&mut self.rate_lifetime, &mut self.fallback] {
-            lifetime.values = lifetime.values.saturating_sub(1);
+            lifetime.values_left = lifetime.values_left.saturating_sub(1);
         }
     }
 
@@ -207,7 +212,7 @@ impl StripeTrial {
     /// Records that a piece of another node's value has arrived here. That transfer slows our stripes. But it would
     /// slow whole copies too, so it must not count against striping.
     pub(super) fn record_other_traffic(&mut self, now: Time) {
-        self.shared_until = now + INTERVAL_TIME;
+        self.other_traffic_until = now + INTERVAL_TIME;
     }
 
     pub(super) fn is_probing(&self) -> bool {
@@ -249,16 +254,16 @@ impl StripeTrial {
         links: &mut BTreeMap<NodeId, Sending>,
         from: NodeId,
         arrived: u64,
-        direct: usize,
+        acknowledged_bytes: usize,
     ) {
         let Some(link) = links.get_mut(&from) else { return };
         let (is_in_trial, trial_stats) = (is_participant(link, now), &mut link.trial_stats);
         let new_bytes = arrived.saturating_sub(trial_stats.arrived);
         // The acknowledged bytes may belong to another node's value, which this node only forwards. They are then not
         // among `new_bytes`, and do not count.
-        let direct = new_bytes.min(direct as u64);
+        let direct_bytes = new_bytes.min(acknowledged_bytes as u64);
         trial_stats.arrived += new_bytes;
-        trial_stats.fetched += direct;
+        trial_stats.fetched += direct_bytes;
         if !is_in_trial {
             trial_stats.fetching = None;
             return;
@@ -272,7 +277,7 @@ impl StripeTrial {
         // Leave the first two round trips of striping out of the sample, because forwarded pieces take one more hop and
         // have not arrived yet.
         if let Some(rate) = trial_stats.rate.filter(|_| trial_stats.rate_lifetime.is_valid(now))
-            && now.since(began.max(self.settled_at)) > 2 * link.estimate.latest_round_trip()
+            && now.since(began.max(self.striping_from)) > 2 * link.estimate.latest_round_trip()
         {
             if trial_stats.sample.whole_copy_bytes() > SAMPLE_BYTES_MAX
                 && trial_stats.sample.halved().is_long_enough(1)
@@ -281,11 +286,11 @@ impl StripeTrial {
             }
             // While another node's transfer uses the network, whole copies would not reach the probed rate either.
             // Predict nothing then, so that `whole_copy_bytes` falls back on the bytes that this node sent directly.
-            let rate = if now < self.shared_until { 0.0 } else { rate };
+            let rate = if now < self.other_traffic_until { 0.0 } else { rate };
             trial_stats.sample = trial_stats.sample.add(StripeSample {
-                striped: new_bytes as f32,
-                direct: direct as f32,
-                probed: rate * now.since(previous_report).as_secs_f32(),
+                arrived_bytes: new_bytes as f32,
+                direct_bytes: direct_bytes as f32,
+                predicted_bytes: rate * now.since(previous_report).as_secs_f32(),
                 time: now.since(previous_report),
             });
         }
@@ -344,7 +349,7 @@ impl StripeTrial {
                 if STEADY_GROWTH.contains(&rate_growth(previous_began, began)) =>
             {
                 self.probe = None;
-                self.settled_at = now + SETTLING_ROUND_TRIPS * round_trip;
+                self.striping_from = now + SETTLING_ROUND_TRIPS * round_trip;
                 for Sending { trial_stats, .. } in participants(links, now) {
                     trial_stats.set_rate(
                         now,
@@ -377,10 +382,10 @@ fn fall_back_if_too_slow(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
     let has_new_link = participants(links, now).any(|it| it.estimate.is_new(now));
     // If a probed rate is older than `RATE_LIFETIME`, the network may have become slower since, also for whole copies.
     // In that case probe again instead of falling back.
-    let is_stale = participants(links, now).any(|it| it.trial_stats.rate_lifetime.until <= now);
+    let is_rate_old = participants(links, now).any(|it| it.trial_stats.rate_lifetime.until <= now);
     for Sending { trial_stats, .. } in participants(links, now) {
         trial_stats.discard_results();
-        if is_stale {
+        if is_rate_old {
             trial_stats.rate_lifetime = Lifetime::default();
         } else if !has_new_link {
             trial_stats.fallback = Lifetime::starting_at(now);

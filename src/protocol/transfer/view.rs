@@ -125,7 +125,7 @@ impl ShardTransfers {
     /// Withdraws the pushes of large values that are still queued, but whose cells have all been overwritten since.
     /// `is_still_stored` says whether the cell with a dot is still in the store. Returns whether other unsent pushes
     /// remain, so that the caller should check again later.
-    pub(crate) fn withdraw_pushes(&mut self, is_kept: impl Fn(Dot) -> bool) -> bool {
+    pub(crate) fn withdraw_pushes(&mut self, is_still_stored: impl Fn(Dot) -> bool) -> bool {
         let Some((transfers, shard)) = &self.node else { return false };
         let mut has_withdrawable = false;
         let links = &mut transfers.0.lock().links;
@@ -134,7 +134,7 @@ impl ShardTransfers {
         let started_parts = BTreeSet::from_iter(links.values().flat_map(|it| it.started_parts()));
         for (peer, link) in links.iter_mut().filter(|(_, link)| link.supports_reports()) {
             link.mark_started(&started_parts);
-            let offers = link.withdraw(*shard, &is_kept);
+            let offers = link.withdraw(*shard, &is_still_stored);
             if !offers.is_empty() {
                 self.outbox.push(Packet::control(*peer, &Frame::Withdrawn(offers)));
             }
@@ -224,11 +224,11 @@ impl ShardTransfers {
 
     /// Schedules pings to `peer` if its round-trip estimate may be too low. With `check_if_too_high`, it also does so
     /// if the estimate is only an upper bound.
-    pub(crate) fn refine_round_trip(&self, peer: NodeId, too_high: bool) {
+    pub(crate) fn refine_round_trip(&self, peer: NodeId, check_if_too_high: bool) {
         if let Some((transfers, _)) = &self.node
             && let Some(link) = transfers.0.lock().links.get_mut(&peer)
         {
-            link.estimate.refine(too_high);
+            link.estimate.refine(check_if_too_high);
         }
     }
 
@@ -257,8 +257,8 @@ impl ShardTransfers {
         budget: PaddingBudget,
     ) -> Option<f32> {
         let (transfers, _) = self.node.as_ref()?;
-        let (is_busy, rate) = (transfers.awaits_padding(now), transfers.rate_from(now, peer));
-        if rate.is_none() && !is_busy {
+        let (is_measuring, rate) = (transfers.awaits_padding(now), transfers.rate_from(now, peer));
+        if rate.is_none() && !is_measuring {
             self.outbox.extend(transfers.request_padding(now, peer, budget));
         }
         rate

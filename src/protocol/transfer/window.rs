@@ -31,7 +31,7 @@ const DELAY_LIFETIME_FACTOR: u32 = 5;
 
 /// A constant that is added to each link's window. If several links pass through one bottleneck, each then keeps the
 /// same number of extra bytes in its queue, which makes their rates converge.
-const SHARE_BYTES: usize = 16 << 10;
+const EXTRA_BYTES_PER_LINK: usize = 16 << 10;
 
 /// The window's minimum and initial sizes.
 const BYTES_MIN: usize = 32 << 10;
@@ -43,7 +43,7 @@ const BYTES_MAX: usize = 2 << 20;
 /// A piece of a stripe has `PIECE_FIXED_BYTES`, plus what its link delivers in `PIECE_TIME`. Pieces are short because
 /// all links of a node carry stripes at once, and because a receiver can forward a piece only when all of it has
 /// arrived. The fixed part is the same for slow and fast links, which evens out their rates.
-const PIECE_SHARE_BYTES: usize = 3 << 10;
+const PIECE_FIXED_BYTES: usize = 3 << 10;
 const PIECE_TIME: Duration = Duration::from_millis(6);
 
 /// The inverse of the rate that is assumed for a new link: 2 Mbit/s, as for one of ten links on a 20 Mbit/s uplink.
@@ -161,7 +161,7 @@ struct Mark {
     /// The bytes in flight when the mark was sent, including its own.
     in_flight_at_send: usize,
     /// Whether most of the mark's bytes were sent at once, so that its acknowledgement time shows the link's rate.
-    is_sample: bool,
+    is_rate_sample: bool,
     is_stripe: bool,
 }
 
@@ -206,36 +206,37 @@ impl Window {
             .get_or_insert((INITIAL_RATE * round_trip.as_secs_f32()) as usize);
         // The limit is two pieces of `base_bytes`, plus the bandwidth-delay product. Divide that product between two
         // larger pieces instead of using it for a third piece, which would give this link 50 % more than the others.
-        let base_bytes = self.bytes_in(PIECE_TIME).saturating_add(PIECE_SHARE_BYTES).min(bytes_max);
-        let piece = (base_bytes + bandwidth_delay_bytes / 2).min(bytes_max);
+        let base_bytes = self.bytes_in(PIECE_TIME).saturating_add(PIECE_FIXED_BYTES).min(bytes_max);
+        let piece_bytes = (base_bytes + bandwidth_delay_bytes / 2).min(bytes_max);
         let in_flight: usize = self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
         // The piece is allowed if at least half of it fits.
-        (in_flight + piece / 2 < 2 * base_bytes + bandwidth_delay_bytes).then_some(piece)
+        (in_flight + piece_bytes / 2 < 2 * base_bytes + bandwidth_delay_bytes)
+            .then_some(piece_bytes)
     }
 
     /// Counts a piece of a stripe, and returns its mark.
     pub(super) fn send_stripe(&mut self, now: Time, bytes: usize) -> u64 {
-        let (is_sample, is_stripe) = (bytes >= PIECE_SHARE_BYTES, true);
-        self.add_mark(now, bytes, is_sample, is_stripe)
+        let (is_rate_sample, is_stripe) = (bytes >= PIECE_FIXED_BYTES, true);
+        self.add_mark(now, bytes, is_rate_sample, is_stripe)
     }
 
     /// Counts sent bytes. Once `bytes_per_mark` have been sent since the last mark, returns a new mark for the peer to
     /// acknowledge. The count starts over if that takes longer than `IDLE_GAP`.
-    pub(super) fn send(&mut self, now: Time, bytes: usize, mark_bytes: usize) -> Option<u64> {
+    pub(super) fn send(&mut self, now: Time, bytes: usize, bytes_per_mark: usize) -> Option<u64> {
         if now.since(self.unmarked_since) > IDLE_GAP {
             (self.unmarked_bytes, self.unmarked_since) = (0, now);
         }
         self.unmarked_bytes += bytes;
-        if self.unmarked_bytes < mark_bytes {
+        if self.unmarked_bytes < bytes_per_mark {
             return None;
         }
-        let covered_bytes = std::mem::take(&mut self.unmarked_bytes);
+        let bytes_since_last_mark = std::mem::take(&mut self.unmarked_bytes);
         self.unmarked_since = now;
-        let (is_sample, is_stripe) = (bytes > covered_bytes / 2, false);
-        Some(self.add_mark(now, covered_bytes, is_sample, is_stripe))
+        let (is_rate_sample, is_stripe) = (bytes > bytes_since_last_mark / 2, false);
+        Some(self.add_mark(now, bytes_since_last_mark, is_rate_sample, is_stripe))
     }
 
-    fn add_mark(&mut self, now: Time, bytes: usize, is_sample: bool, is_stripe: bool) -> u64 {
+    fn add_mark(&mut self, now: Time, bytes: usize, is_rate_sample: bool, is_stripe: bool) -> u64 {
         self.marked_bytes += bytes;
         self.last_mark += 1;
         self.marks.push_back(Mark {
@@ -243,7 +244,7 @@ impl Window {
             bytes,
             sent: now,
             in_flight_at_send: self.marked_bytes,
-            is_sample,
+            is_rate_sample,
             is_stripe,
         });
         self.last_mark
@@ -262,33 +263,34 @@ impl Window {
         let Some(mark) = index.and_then(|index| self.marks.remove(index)) else { return 0 };
         self.marked_bytes -= mark.bytes;
         let round_trip = estimate.round_trip().unwrap_or_default();
-        let (elapsed, target_delay) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
-        self.resize(&mark, elapsed, target_delay);
+        let (elapsed, target_ack_time) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
+        self.resize(&mark, elapsed, target_ack_time);
         let shortest_ack_time = queue_delay.shortest_ack_time.map_or(elapsed, |it| it.min(elapsed));
         queue_delay.shortest_ack_time = Some(shortest_ack_time);
         self.update_bandwidth_delay(&mark, elapsed, estimate, shortest_ack_time);
-        if mark.is_sample {
+        if mark.is_rate_sample {
             // A moving average, in which the new sample weighs a quarter.
             self.seconds_per_byte = (3.0 * self.seconds_per_byte
                 + elapsed.as_secs_f32() / mark.in_flight_at_send as f32)
                 / 4.0;
         }
-        if elapsed > target_delay {
+        if elapsed > target_ack_time {
             queue_delay.observe(now, elapsed - round_trip);
         }
         mark.bytes
     }
 
     /// Adapts the window to a mark that was acknowledged after `elapsed`.
-    fn resize(&mut self, mark: &Mark, elapsed: Duration, target_delay: Duration) {
+    fn resize(&mut self, mark: &Mark, elapsed: Duration, target_ack_time: Duration) {
         // Find the window with which the acknowledgement would have taken `target_ack_time`. For example, if 100 KB in
         // flight took twice that time, it is 50 KB. It is at most twice the bytes that were in flight, before the
         // constant is added.
         let target_bytes = (mark.in_flight_at_send as f32
-            * target_delay.div_duration_f32(elapsed).min(2.0)) as usize
-            + SHARE_BYTES;
+            * target_ack_time.div_duration_f32(elapsed).min(2.0))
+            as usize
+            + EXTRA_BYTES_PER_LINK;
         // Grow at once, but shrink only a quarter of the way to the target.
-        let bytes = if elapsed <= target_delay {
+        let bytes = if elapsed <= target_ack_time {
             self.bytes.max(target_bytes)
         } else {
             (3 * self.bytes + target_bytes) / 4
@@ -309,21 +311,24 @@ impl Window {
         {
             // The round trip without queues. `shortest_ack_time` also includes the time to transmit a piece, so
             // subtract that.
-            let path_delay =
+            let base_round_trip =
                 estimate.latest_round_trip().max(shortest_ack_time.saturating_sub(PIECE_TIME));
-            let path_delay = if path_delay < NEAR_ROUND_TRIP { Duration::ZERO } else { path_delay };
+            let base_round_trip =
+                if base_round_trip < NEAR_ROUND_TRIP { Duration::ZERO } else { base_round_trip };
             // The bandwidth-delay product by this sample: the rate at which the bytes in flight were delivered, times
             // that round trip.
-            let needed = (mark.in_flight_at_send as f32
-                * path_delay.div_duration_f32(elapsed).min(1.0)) as usize;
+            let measured_product = (mark.in_flight_at_send as f32
+                * base_round_trip.div_duration_f32(elapsed).min(1.0))
+                as usize;
             // If the piece took clearly longer than the round trip, it met a queue, so the link is full: move a quarter
             // of the way to `measured_product`. Otherwise the link may have more capacity, so allow twice
             // `measured_product`.
-            let was_queued = elapsed > path_delay * 5 / 4 + PIECE_TIME.min(path_delay / 2);
+            let was_queued =
+                elapsed > base_round_trip * 5 / 4 + PIECE_TIME.min(base_round_trip / 2);
             *bandwidth_delay_bytes = if was_queued {
-                (3 * *bandwidth_delay_bytes + needed) / 4
+                (3 * *bandwidth_delay_bytes + measured_product) / 4
             } else {
-                (2 * needed).max(*bandwidth_delay_bytes)
+                (2 * measured_product).max(*bandwidth_delay_bytes)
             };
         }
     }
