@@ -365,14 +365,14 @@ impl Ledger {
     /// Whether a write with this stamp and dot can merge in the ordinary way, because it is not late: it is from the
     /// last strong epoch or a later one, or is part of that epoch's base.
     pub(crate) fn admits(&self, stamp: Stamp, dot: Dot) -> bool {
-        self.opened
-            .as_ref()
-            .is_none_or(|opened| stamp.epoch >= opened.epoch || opened.base.0.contains(dot))
+        self.opened.as_ref().is_none_or(|strong_epoch| {
+            stamp.epoch >= strong_epoch.epoch || strong_epoch.base.0.contains(dot)
+        })
     }
 
     /// Whether late writes can merge, which requires that the last strong epoch began at wire level 24 or later.
     pub(crate) fn merges_late_writes(&self) -> bool {
-        self.opened.as_ref().is_some_and(|opened| opened.extension.level.is_some())
+        self.opened.as_ref().is_some_and(|strong_epoch| strong_epoch.extension.level.is_some())
     }
 
     /// Whether this late cell can merge. It cannot in these cases:
@@ -387,19 +387,25 @@ impl Ledger {
 
     /// Returns the last legacy epoch: the last strong epoch that began below level 24.
     pub(crate) fn legacy_epoch(&self) -> Option<Epoch> {
-        let opened = self.opened.as_ref()?;
-        if opened.extension.level.is_none() { Some(opened.epoch) } else { opened.extension.legacy }
+        let strong_epoch = self.opened.as_ref()?;
+        if strong_epoch.extension.level.is_none() {
+            Some(strong_epoch.epoch)
+        } else {
+            strong_epoch.extension.legacy
+        }
     }
 
     /// Whether a member with this version vector has all data of the last strong epoch: its base and all of the log's
     /// writes. After a switch to eventual mode, a member needs that before it serves. Always true in strong mode.
-    pub(crate) fn is_ready(&self, held: &VersionVector) -> bool {
-        let Some(opened) = &self.opened else { return true };
+    pub(crate) fn is_ready(&self, vector: &VersionVector) -> bool {
+        let Some(strong_epoch) = &self.opened else { return true };
         if self.mode() == Mode::Strong {
             return true;
         }
-        let log_cells_held = held.origin(opened.origin).map_or(0, |dots| dots.dense());
-        log_cells_held >= opened.count && held.covers_across_folds(&opened.base.0)
+        let log_cells_without_gap =
+            vector.origin(strong_epoch.origin).map_or(0, |dots| dots.dense());
+        log_cells_without_gap >= strong_epoch.count
+            && vector.covers_across_folds(&strong_epoch.base.0)
     }
 
     /// Returns a node's voter id, if it votes.

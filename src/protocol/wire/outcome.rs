@@ -194,16 +194,16 @@ impl Failure {
     /// changed". The caller appends the node's diagnosis, which gives the client a more specific error than the
     /// failure's own text. Returns `None` for other failures.
     pub(crate) fn outage(&self) -> Option<String> {
-        let opening = |code: &str| format!("{code} nothing was changed.");
+        let error_start = |code: &str| format!("{code} nothing was changed.");
         match self {
             Self::Refused(
                 refusal @ (Refusal::NoQuorum | Refusal::Switching | Refusal::NotBegun),
             )
             | Self::Waited(refusal, _)
-            | Self::ShardWaited(refusal, ..) => Some(opening(&refusal.code())),
-            Self::NotFormed => Some(opening("CLUSTERDOWN")),
+            | Self::ShardWaited(refusal, ..) => Some(error_start(&refusal.code())),
+            Self::NotFormed => Some(error_start("CLUSTERDOWN")),
             Self::ShardDown(shard) => {
-                Some(opening(&format!("CLUSTERDOWN shard {shard} has no live replica;")))
+                Some(error_start(&format!("CLUSTERDOWN shard {shard} has no live replica;")))
             }
             _ => None,
         }
