@@ -40,7 +40,7 @@ struct CellDetails {
     event_code: Option<u64>,
     /// Whether the write ends here or continues with another key, so that the store may now pack this key into its
     /// compact form.
-    is_last: bool,
+    is_last_of_key: bool,
     /// Whether the cell comes from a peer's full copy, so that this replica may have seen it before.
     is_join: bool,
 }
@@ -106,8 +106,8 @@ impl WritePath<'_> {
                 }
                 continue;
             }
-            let is_last = cells.peek().is_none_or(|(_, next)| next.key != cell.key);
-            let details = CellDetails { stamp, dot, covers, event_code, is_last, is_join };
+            let is_last_of_key = cells.peek().is_none_or(|(_, next)| next.key != cell.key);
+            let details = CellDetails { stamp, dot, covers, event_code, is_last_of_key, is_join };
             all_won &= self.merge_cell(details, cell, output);
         }
         output.append.end_unit();
@@ -125,7 +125,7 @@ impl WritePath<'_> {
     /// Journals and stores one cell, and reports the change or conflict. Returns whether the cell won.
     #[inline]
     fn merge_cell(&mut self, details: CellDetails, cell: CellWrite, output: &mut Output) -> bool {
-        let CellDetails { stamp, dot, event_code, is_last, is_join, .. } = details;
+        let CellDetails { stamp, dot, event_code, is_last_of_key, is_join, .. } = details;
         // If the key has expired and may be purged, drop its old cells first.
         self.expiry.clear(self.state, self.gossip, &cell.key, output);
         let has_journal = self.state.has_journal();
@@ -133,7 +133,7 @@ impl WritePath<'_> {
             has_journal.then(|| TentativeRecord::append(details, &cell, &mut output.append));
         let CellWrite { key, field, content, seen } = cell;
         let change = self.state.emits_changes().then(|| {
-            let change = Change::hinted(event_code, &field, &content, is_last);
+            let change = Change::hinted(event_code, &field, &content, is_last_of_key);
             let existed = self.state.store().reader().has_stored_value(&key);
             (change, existed)
         });
@@ -145,7 +145,7 @@ impl WritePath<'_> {
         let is_new_value = !is_join && content.value().is_some();
         let store = self.state.store_mut();
         let new = NewCell { stamp, seq: dot.seq, content, seen };
-        let merged = store.merge_cell(&key, &field, new, is_last);
+        let merged = store.merge_cell(&key, &field, new, is_last_of_key);
         if let Some(record) = record {
             record.correct(details, &key, &field, &merged, &mut output.append);
         }
