@@ -17,7 +17,7 @@ use crate::server::replica::advice::name_in;
 use crate::server::replica::list::Replicas;
 
 /// How often the node's totals are passed to its replicas.
-const SHARE_INTERVAL: Duration = Duration::from_secs(1);
+const TOTALS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The backlog that a node keeps for absent members.
 #[derive(Debug, Default, Serialize)]
@@ -97,7 +97,7 @@ fn count_own_orphans(replicas: &Replicas) -> usize {
 pub(crate) async fn share_totals_periodically(replicas: Weak<Replicas>) {
     let running = || replicas.upgrade().filter(|it| !it.home.host.is_closed());
     while running().map(|replicas| share_totals(&replicas)).is_some() {
-        tick(SHARE_INTERVAL).await;
+        tick(TOTALS_INTERVAL).await;
     }
 }
 

@@ -137,8 +137,8 @@ pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover
     let mut give_up_at = Instant::now() + if may_wait { IDLE_TIME } else { Duration::ZERO };
     let (mut handover, mut sent_before) = (Handover::Alone, bytes_sent(replica));
     let mut has_logged = false;
-    while let Some(writes) = least_lag(replica) {
-        handover = Handover::Unconfirmed(writes);
+    while let Some(missing_writes) = writes_missing_at_best_peer(replica) {
+        handover = Handover::Unconfirmed(missing_writes);
         // Extend the wait while data is moving. The shard's count of outgoing deltas does not show that reliably: it
         // drops when a delta's last chunk is queued, which on a slow link is long before the chunk arrives. So watch
         // the links' byte counts too.
@@ -170,7 +170,7 @@ pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover
 }
 
 /// Returns how many writes the most complete peer may lack, or `None` without a peer.
-fn least_lag(replica: &Replica) -> Option<u64> {
+fn writes_missing_at_best_peer(replica: &Replica) -> Option<u64> {
     let guard = replica.lock();
     guard.shard().peers().map(|peer| guard.shard().lag_max(peer)).min()
 }

@@ -48,8 +48,8 @@ pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
     use crate::protocol::diagnosis::Service;
     use crate::protocol::lifecycle::startup::Unready;
     let home = &admin.replicas.home;
-    let startup_stage = home.lock().shard().unready(home.host.now());
-    let is_seeking_peers = matches!(startup_stage, Some(Unready::Alone | Unready::Linking));
+    let startup_wait = home.lock().shard().unready(home.host.now());
+    let is_seeking_peers = matches!(startup_wait, Some(Unready::Alone | Unready::Linking));
     let is_catching_up =
         |replica: &Arc<Replica>| replica.lock().shard().startup_view().is_catching_up;
     let control_lacks_quorum = admin.procedures.overview().is_some_and(|it| !it.has_quorum);

@@ -16,7 +16,7 @@ use crate::server::rpc::timeline::Timeline;
 use crate::task;
 
 /// The most timeline entries that one request returns, from all members together.
-const NOTES_MAX: usize = 18_000;
+const TIMELINE_ENTRIES_MAX: usize = 18_000;
 
 /// How long a timeline request waits for a member, on top of two round trips. It is short, because one silent member
 /// delays the timelines of all others by this long.
@@ -61,7 +61,7 @@ impl Cluster {
         cursors: &BTreeMap<NodeId, u64>,
     ) -> Vec<(NodeId, Instant, Timeline)> {
         let peers = self.peers();
-        let notes_max = NOTES_MAX / peers.len().max(1);
+        let notes_max = TIMELINE_ENTRIES_MAX / peers.len().max(1);
         let links = self.observer().map(|node| node.net().peers()).unwrap_or_default();
         let fetch = async |peer: NodeId| {
             let local = self.local_node(peer).ok();
@@ -80,8 +80,8 @@ impl Cluster {
                 return None;
             };
             // `epoch` is the zero of the node's clock.
-            let exact = local.map(|node| node.host().epoch + timeline.now);
-            Some((peer, exact.unwrap_or_else(|| sent_at + sent_at.elapsed() / 2), timeline))
+            let exact_instant = local.map(|node| node.host().epoch + timeline.now);
+            Some((peer, exact_instant.unwrap_or_else(|| sent_at + sent_at.elapsed() / 2), timeline))
         };
         join_all(peers.iter().map(|peer| fetch(peer.id))).await.into_iter().flatten().collect()
     }

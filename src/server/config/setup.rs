@@ -30,7 +30,7 @@ const DISCOVERY_TIME: Duration = Duration::from_secs(3);
 
 /// How long a starting node delays requests while it looks for peers by mDNS, because their cluster may be in strong
 /// mode. It must exceed one second, because an mDNS responder answers at most once a second.
-const DISCOVERY_HOLD_TIME: Duration = Duration::from_secs(2);
+const DISCOVERY_STARTUP_WAIT: Duration = Duration::from_secs(2);
 
 /// How this build runs Lua scripts. Members compare it, to detect that their results might differ.
 static DIALECT: LazyLock<Dialect> =
@@ -116,8 +116,11 @@ pub(crate) fn shard_config(
     };
     // The start-up wait: how long the node delays requests after its start, in case a peer reports that the cluster is
     // in strong mode.
-    shard.hesitates =
-        if config.discovery { Some(DISCOVERY_HOLD_TIME) } else { has_peers.then_some(HESITATION) };
+    shard.hesitates = if config.discovery {
+        Some(DISCOVERY_STARTUP_WAIT)
+    } else {
+        has_peers.then_some(HESITATION)
+    };
     shard.voters = config.voters;
     shard.value_bytes_max = config.value_bytes_max;
     let is_control = layout_and_shard.is_some_and(|(_, id)| id == CONTROL);

@@ -33,11 +33,11 @@ use crate::server::rpc::watch::{Detail, Event, KeyChange, PIECE_BYTES, Query};
 /// The memory limit of one queue: about 100,000 small changes.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 /// The memory limit of all queues together. If there are many, it is divided equally among them.
-const SHARED_BYTES_MAX: usize = 128 << 20;
+const ALL_QUEUES_BYTES_MAX: usize = 128 << 20;
 
 /// The most events in the queue of a watch that wants no values (`Detail::Keys`). The public `Change::Lagged` documents
 /// this number.
-const KEYS_MAX: usize = 1_024;
+const KEY_EVENTS_MAX: usize = 1_024;
 
 /// Longer values are left out of a change, because they are copied under the shard's lock.
 const VALUE_BYTES_MAX: usize = 4096;
@@ -52,7 +52,7 @@ const PAUSE_FACTOR: u32 = 64;
 
 /// Large keys are deferred only while more than this much of a pause remains. So an occasional read of a moderately
 /// large key defers nothing, and the next change need not wait for a timer or the next poll.
-const PAUSE_CREDIT: Duration = Duration::from_millis(100);
+const PAUSE_IGNORED: Duration = Duration::from_millis(100);
 
 /// The queues of a node. Their locks are taken after a shard's, never before.
 #[derive(Default)]
@@ -121,7 +121,7 @@ impl ChangeQueues {
             return;
         }
         let all = self.0.read();
-        let bytes_max = QUEUE_BYTES_MAX.min(SHARED_BYTES_MAX / all.len().max(1));
+        let bytes_max = QUEUE_BYTES_MAX.min(ALL_QUEUES_BYTES_MAX / all.len().max(1));
         for queue in all.iter().filter(|it| it.shards.contains(&shard.config().shard)) {
             let (query, mut unread) = (&queue.query, queue.unread.lock());
             let bytes_before = unread.bytes;
@@ -233,10 +233,10 @@ impl ChangeQueue {
 }
 
 impl Unread {
-    /// Returns how long large keys must still wait. The last `PAUSE_CREDIT` of a pause does not count.
+    /// Returns how long large keys must still wait. The last `PAUSE_IGNORED` of a pause does not count.
     fn pause_left(&self, now: Instant) -> Duration {
         self.paused_until
-            .map_or(Duration::ZERO, |it| it.saturating_duration_since(now + PAUSE_CREDIT))
+            .map_or(Duration::ZERO, |it| it.saturating_duration_since(now + PAUSE_IGNORED))
     }
 
     /// Queues a mirror's changed keys, each once. `now` is the shard's wall clock.
@@ -277,7 +277,8 @@ impl Unread {
             Some((key, name, change.name, has_value))
         });
         for (key, name, event, has_value) in Vec::from_iter(wanted).into_iter().rev() {
-            let is_full = self.bytes > bytes_max || !has_values && self.events.len() >= KEYS_MAX;
+            let is_full =
+                self.bytes > bytes_max || !has_values && self.events.len() >= KEY_EVENTS_MAX;
             self.has_loss |= is_full;
             if self.has_loss {
                 return;

@@ -105,7 +105,7 @@ impl Detector {
 
     /// Passes the detector each link's latest traffic and round trip, and runs the timers that are due.
     fn wake(&self, host: &Host, net: &Net) {
-        let (now, epoch) = (host.now(), host.epoch);
+        let (now, clock_start) = (host.now(), host.epoch);
         if net.is_offline() {
             // An offline node acts like a stopped process: it must not suspect peers because it receives nothing.
             return self.wake_at.store((now + OFFLINE_INTERVAL).as_nanos(), Ordering::SeqCst);
@@ -116,7 +116,7 @@ impl Detector {
         );
         let mut inner = self.inner.lock();
         let last_seen = last_seen.into_iter().map(|(from, instant)| {
-            let nanos = instant.saturating_duration_since(epoch).as_nanos();
+            let nanos = instant.saturating_duration_since(clock_start).as_nanos();
             (from, Time::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
         });
         let DetectorState { membership, output, .. } = &mut *inner;

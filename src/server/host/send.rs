@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Host;
-use crate::net::{Lane as NetLane, Net, Sent as Queued, URGENT_EXCHANGE};
+use crate::net::{Lane as NetLane, Net, Sent as SendResult, URGENT_EXCHANGE};
 use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::codec;
 use crate::protocol::id::{NodeId, Origin, ShardId};
@@ -59,7 +59,7 @@ impl Host {
         for Packet { to, lane, bytes } in packets {
             let length = bytes.len();
             if net.level(to) >= Some(LEVEL_25)
-                && net.send(to, net_lane_of(lane), bytes) == Queued::Queued
+                && net.send(to, net_lane_of(lane), bytes) == SendResult::Queued
             {
                 self.sent.count("transfer", length);
             }
@@ -113,14 +113,14 @@ impl Host {
         let Some(net) = self.net.get() else { return };
         // If this node speaks a single wire level, all links have it, and the lookup per peer is skipped.
         let only_level = Some(self.levels.max).filter(|max| *max == self.levels.min);
-        let (kind, mut encoded) = (envelope.message.kind(), None);
+        let (kind, mut cached_encoding) = (envelope.message.kind(), None);
         for peer in to {
             let Some(level) = only_level.or_else(|| net.level(*peer)) else { continue };
             // The encoding is reused for consecutive peers of the same level.
             if level != envelope.version {
-                (envelope.version, encoded) = (level, None);
+                (envelope.version, cached_encoding) = (level, None);
             }
-            let (frame, outline) = encoded.get_or_insert_with(|| {
+            let (frame, outline) = cached_encoding.get_or_insert_with(|| {
                 let frame = encode_frame(&envelope);
                 // `cut` finds the message's large parts, and returns `None` if it should be sent whole.
                 let splitter = (level >= LEVEL_25).then(|| cut(&envelope, &frame)).flatten();
@@ -143,17 +143,17 @@ impl Host {
             let Some(frame) = frame else { continue };
             let bytes = frame.len();
             match net.send(*peer, net_lane, frame) {
-                Queued::Queued => self.sent.count(kind, bytes),
+                SendResult::Queued => self.sent.count(kind, bytes),
                 // A later round repairs a dropped push.
-                Queued::QueueFull => self.sent.count_dropped(),
-                Queued::NotConnected => {}
+                SendResult::QueueFull => self.sent.count_dropped(),
+                SendResult::NotConnected => {}
             }
         }
     }
 
     /// Sends an encoded message about placement or routing. A short one goes ahead of bulk transfers.
-    pub(in crate::server) fn send_routed(&self, to: NodeId, frame: Bytes) -> Queued {
-        let Some(net) = self.net.get() else { return Queued::NotConnected };
+    pub(in crate::server) fn send_routed(&self, to: NodeId, frame: Bytes) -> SendResult {
+        let Some(net) = self.net.get() else { return SendResult::NotConnected };
         let bytes = frame.len();
         let lane = if bytes <= URGENT_BYTES_MAX {
             NetLane::Exchange { id: URGENT_EXCHANGE, last: false }
@@ -162,7 +162,7 @@ impl Host {
             NetLane::Exchange { id: fastrand::u64(..1 << 63), last: true }
         };
         let queued = net.send(to, lane, frame);
-        if queued == Queued::Queued {
+        if queued == SendResult::Queued {
             self.sent.count("route", bytes);
         }
         queued

@@ -14,13 +14,13 @@ pub(crate) const NEVER: u64 = u64::MAX;
 /// change or the thread sees that the task is asleep.
 pub(crate) struct Wakeup {
     /// Until when the task sleeps, in nanoseconds of the host's clock.
-    armed_at: AtomicU64,
+    sleeps_until: AtomicU64,
     interrupted: Event,
 }
 
 impl Wakeup {
     pub(crate) fn new() -> Self {
-        Self { armed_at: AtomicU64::new(NEVER), interrupted: Event::new() }
+        Self { sleeps_until: AtomicU64::new(NEVER), interrupted: Event::new() }
     }
 
     /// Returns a future that completes at the next interruption.
@@ -30,13 +30,13 @@ impl Wakeup {
 
     /// Records until when the task is about to sleep.
     pub(crate) fn arm(&self, at: u64) {
-        self.armed_at.store(at, Ordering::SeqCst);
+        self.sleeps_until.store(at, Ordering::SeqCst);
     }
 
     /// Wakes the task if it would sleep past `at`.
     #[inline]
     pub(crate) fn request(&self, at: u64) {
-        if at < self.armed_at.load(Ordering::SeqCst) {
+        if at < self.sleeps_until.load(Ordering::SeqCst) {
             self.interrupt();
         }
     }

@@ -28,14 +28,14 @@ impl Reservation {
     /// Reserves the node for measurement `id`, for `time` but at most `LEASE`. Fails if another measurement has
     /// reserved it. A zero `time` releases the reservation.
     pub(super) fn reserve(&self, id: u64, time: Duration) -> Result<(), Refusal> {
-        let (mut held, now) = (self.0.lock(), Instant::now());
-        match *held {
+        let (mut reservation, now) = (self.0.lock(), Instant::now());
+        match *reservation {
             (holder, Some(until)) if holder != id && now < until => {
                 return Err(Refusal::Failed(RESERVED_ERROR.to_owned()));
             }
             // A renewal may arrive after the release. Ignore it, or it would reserve the node again.
             (holder, None) if holder == id => {}
-            _ => *held = (id, (!time.is_zero()).then(|| now + time.min(LEASE))),
+            _ => *reservation = (id, (!time.is_zero()).then(|| now + time.min(LEASE))),
         }
         Ok(())
     }

@@ -89,7 +89,7 @@ struct Session {
     /// How many of the session's commands and operations are running. Cleanup waits for zero.
     in_flight: Arc<AtomicUsize>,
     /// Whether someone else has switched the mode during the session. Cleanup must then not switch back.
-    keeps_mode: AtomicBool,
+    leaves_mode_as_is: AtomicBool,
 }
 
 impl Probes {
@@ -104,8 +104,9 @@ impl Probes {
         {
             // `restore` is the mode that cleanup switches back to. If the coordinator is no member here, the marker
             // came with a backup of another cluster, and this cluster's mode must not be changed.
-            let is_ours = home.lock().shard().members().any(|(node, _)| node == terms.coordinator);
-            terms.restore = terms.restore.filter(|_| is_ours);
+            let is_from_this_cluster =
+                home.lock().shard().members().any(|(node, _)| node == terms.coordinator);
+            terms.restore = terms.restore.filter(|_| is_from_this_cluster);
             if let Err(error) = probes.start_lease(id, database, terms) {
                 log::warn!("cannot clean up after an interrupted comparison: {error}");
             }
@@ -139,7 +140,7 @@ impl Probes {
             Command::Open(terms) => self.open(id, Database::DEFAULT, terms).await?,
             Command::OpenHidden(terms) => self.open(id, Database::PROBES, terms).await?,
             Command::Renew => drop(session()?.renew()?),
-            Command::KeepMode => session()?.keeps_mode.store(true, Ordering::SeqCst),
+            Command::KeepMode => session()?.leaves_mode_as_is.store(true, Ordering::SeqCst),
             Command::Switch => {
                 let _running = session()?.renew()?;
                 // `restore` has the original mode. Switch to the other one.
@@ -241,7 +242,7 @@ impl Probes {
             expires,
             last_active: Mutex::new(Some(Instant::now())),
             in_flight: Arc::default(),
-            keeps_mode: AtomicBool::new(false),
+            leaves_mode_as_is: AtomicBool::new(false),
         });
         *current = Some(Arc::clone(&session));
         log::info!("a comparison is attached");
@@ -332,13 +333,13 @@ impl Session {
     async fn pause(&self, probes: &Weak<Probes>, time: Duration) {
         let began = Instant::now();
         task::sleep(time).await;
-        let is_quiet = self.last_active.lock().is_some_and(|at| at.elapsed() > SILENCE_TIME);
+        let is_silent = self.last_active.lock().is_some_and(|at| at.elapsed() > SILENCE_TIME);
         let was_suspended = || began.elapsed() > SILENCE_TIME;
         let is_cut_off = |probes: Arc<Probes>| {
             // `net` is unset until the node's socket is bound.
             probes.admin.host.net.get().is_some() && self.is_cut_off(&probes.admin)
         };
-        if is_quiet && (was_suspended() || probes.upgrade().is_some_and(is_cut_off)) {
+        if is_silent && (was_suspended() || probes.upgrade().is_some_and(is_cut_off)) {
             self.mark_active();
         }
     }
@@ -423,7 +424,7 @@ impl Session {
                 }
                 Mode::Eventual => current.epoch.checked_sub(original_epoch) == Some(1),
             };
-            if is_still_switched && !self.keeps_mode.load(Ordering::SeqCst) {
+            if is_still_switched && !self.leaves_mode_as_is.load(Ordering::SeqCst) {
                 self.switch(admin, original_mode).await?;
             }
         }

@@ -25,8 +25,8 @@ pub(super) fn capture(admin: &Admin) -> Snapshot {
     // `data.waits` names the members that a switch or the start of strong mode waits for. Without those, report any
     // other reason why requests wait. Do that only from wire level 24, because older dashboards attribute every wait to
     // strong mode.
-    let held = holding::of(admin).into_iter().next().filter(|_| level >= LEVEL_24);
-    let waits = data.waits.or(held.map(|it| it.reason.to_string()));
+    let other_wait = holding::of(admin).into_iter().next().filter(|_| level >= LEVEL_24);
+    let waits = data.waits.or(other_wait.map(|it| it.reason.to_string()));
     Snapshot { uptime, writes_refused, waits, sent, faults, convergence, ..data }
 }
 

@@ -38,7 +38,7 @@ impl Parts {
                 parts.on_link_event(net, event);
             }
         };
-        let links = net_config(config, host.levels.max);
+        let link_config = net_config(config, host.levels.max);
         let second_secret = options.second_secret.as_ref();
         let policy = PeerPolicy {
             level_min: level,
@@ -47,7 +47,7 @@ impl Parts {
             membership,
             merges: options.merge,
         };
-        let net = Net::open(links, policy, options.allow_faults, Arc::new(handler))?;
+        let net = Net::open(link_config, policy, options.allow_faults, Arc::new(handler))?;
         for peer in &config.peers {
             net.dial(*peer);
         }

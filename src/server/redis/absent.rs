@@ -111,8 +111,8 @@ impl Redis {
         let up = self.host.net().addresses().into_keys().chain([self.host.id]).collect();
         let serves_all =
             stored.table.shards.iter().all(|it| it.is_served_by(&up, stored.table.mode, layout));
-        let is_stranded = !serves_all && self.is_cut_off().await;
-        self.known_listeners.sends_clients_away.store(is_stranded, Ordering::Relaxed);
+        let should_send_away = !serves_all && self.is_cut_off().await;
+        self.known_listeners.sends_clients_away.store(should_send_away, Ordering::Relaxed);
     }
 
     /// The result of the last [`Self::check_shards`].

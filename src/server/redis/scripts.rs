@@ -33,8 +33,8 @@ const CACHE_BYTES_MAX: usize = 32 << 20;
 
 /// For this long after the first Redis listener has opened, a lookup waits for links to come up. It retries every
 /// `STARTUP_RETRY_INTERVAL` meanwhile.
-const START_TIME: Duration = Duration::from_secs(3);
-const START_INTERVAL: Duration = Duration::from_millis(50);
+const STARTUP_PERIOD: Duration = Duration::from_secs(3);
+const STARTUP_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The most announcements in flight, and likewise the most lookups. It must stay well below the 64 requests that a peer
 /// serves at once.
@@ -142,7 +142,7 @@ impl Scripts {
     fn is_starting(&self) -> bool {
         self.listening_since
             .get()
-            .is_some_and(|listening_since| listening_since.elapsed() < START_TIME)
+            .is_some_and(|listening_since| listening_since.elapsed() < STARTUP_PERIOD)
     }
 
     /// Returns how many scripts this node has cached.
@@ -215,7 +215,7 @@ impl Scripts {
             if is_last_attempt || self.request_for_missing(&shas).wanted.is_empty() {
                 return;
             }
-            task::sleep(START_INTERVAL).await;
+            task::sleep(STARTUP_RETRY_INTERVAL).await;
         }
     }
 

@@ -21,17 +21,17 @@ impl Replica {
         let Lane::Exchange { round, .. } = send.lane else {
             return self.host.send_or_offload(send);
         };
-        let mut held = self.credits.0.lock();
+        let mut delayed = self.credits.0.lock();
         let is_of_this_round =
             |it: &Send| matches!(it.lane, Lane::Exchange { round: other, .. } if other == round);
         let is_credit = matches!(send.envelope.message, Message::Credit { .. });
-        let must_hold = is_credit && self.is_disk_behind() || held.iter().any(is_of_this_round);
-        if !must_hold {
+        let must_delay = is_credit && self.is_disk_behind() || delayed.iter().any(is_of_this_round);
+        if !must_delay {
             return self.host.send_or_offload(send);
         }
-        held.push(send);
+        delayed.push(send);
         // The first delayed message starts the task that sends all of them.
-        if let (1, Some(replica)) = (held.len(), self.this.upgrade()) {
+        if let (1, Some(replica)) = (delayed.len(), self.this.upgrade()) {
             task::spawn(async move {
                 replica.disk_caught_up().await;
                 replica.credits.0.lock().drain(..).for_each(|it| replica.host.send_or_offload(it));

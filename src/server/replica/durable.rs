@@ -66,7 +66,7 @@ const _: () = assert!(PIECE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "the journal takes e
 
 /// The limit on the records that are queued for the disk, as a fraction of the memory limit. `PENDING_BYTES_CROWDED`
 /// caps it. The minimum is one segment's worth, because records pile up while the journal creates its next segment.
-const QUEUE_SHARE: Share = Share { divisor: 16, bytes_min: 8 << 20 };
+const DISK_QUEUE_FRACTION: Share = Share { divisor: 16, bytes_min: 8 << 20 };
 
 /// The durable side of a node: one journal for all its replicas, so that one sync serves them all.
 pub(crate) struct Durable {
@@ -284,15 +284,15 @@ impl Replica {
     /// Consensus messages are dropped only at twice the limit. That does not stall the log: if a majority needs this
     /// voter, each slot waits for this voter's sync, so its queue never gets that long.
     pub(super) fn should_drop(&self, message: &Message) -> bool {
-        let is_paced = matches!(message, Message::Delta { chunk, .. } if chunk.number > 0);
-        message.brings_writes() && !is_paced && self.is_disk_behind()
+        let is_later_chunk = matches!(message, Message::Delta { chunk, .. } if chunk.number > 0);
+        message.brings_writes() && !is_later_chunk && self.is_disk_behind()
             || is_consensus(message) && self.is_queue_over(2)
     }
 
     /// Whether the journal accepts writes, and the disk's queue has reached `factor` times its limit.
-    fn is_queue_over(&self, times: usize) -> bool {
+    fn is_queue_over(&self, factor: usize) -> bool {
         let bytes_max =
-            || times * QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
+            || factor * DISK_QUEUE_FRACTION.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
         let is_over =
             |durable: &Durable| durable.journal.pending_bytes() >= bytes_max() && durable.is_open();
         self.durable.as_deref().is_some_and(is_over)
@@ -329,14 +329,14 @@ pub(crate) async fn wake_synced_clients(weak: Weak<Replica>) {
 /// Watches the journal's state. On each change it notifies waiters, logs the change, and writes a snapshot if the
 /// journal needs one to resume.
 pub(crate) async fn watch_journal_state(weak: Weak<Replica>, journal: Journal) {
-    let mut seen = journal.state();
+    let mut state = journal.state();
     loop {
         let Some(replica) = weak.upgrade() else { return };
         if let Some(durable) = &replica.durable {
             durable.on_state_change();
         }
         drop(replica);
-        match &seen {
+        match &state {
             State::Open => {}
             State::Closed => return,
             State::CatchingUp => {
@@ -355,10 +355,10 @@ pub(crate) async fn watch_journal_state(weak: Weak<Replica>, journal: Journal) {
                  the disk and restart"
             ),
         }
-        let next = journal.state_changed(&seen).await;
+        let next = journal.state_changed(&state).await;
         if next == State::Open && journal.shortfall() == 0 {
             log::info!("writes are accepted again");
         }
-        seen = next;
+        state = next;
     }
 }

@@ -40,7 +40,7 @@ macro_rules! replica_log {
 pub(super) struct EventLog {
     id: ShardId,
     /// Whether the replica is a data shard of a partitioned cluster.
-    is_placed: bool,
+    is_data_shard: bool,
     sync_log: SyncLog,
     /// The nodes that were logged as members. A member rewrites its roster entry whenever a detail changes, and only
     /// the first such write is logged.
@@ -89,8 +89,8 @@ impl Replica {
 }
 
 impl EventLog {
-    pub(super) fn new(id: ShardId, is_placed: bool) -> Self {
-        Self { id, is_placed, sync_log: SyncLog::default(), logged_members: Mutex::default() }
+    pub(super) fn new(id: ShardId, is_data_shard: bool) -> Self {
+        Self { id, is_data_shard, sync_log: SyncLog::default(), logged_members: Mutex::default() }
     }
 
     /// Logs a notice at its level.
@@ -102,7 +102,7 @@ impl EventLog {
             Notice::Decision(text) if self.id == CONTROL => replica_log!(self, Info, "{text}"),
             Notice::Decision(text) => {
                 let shard =
-                    if self.is_placed { format!("shard {}: ", self.id) } else { String::new() };
+                    if self.is_data_shard { format!("shard {}: ", self.id) } else { String::new() };
                 log::info!(target: "quorumor::server::cluster", "{shard}{text}");
             }
             Notice::Warning(text) => replica_log!(self, Warn, "{text}"),
@@ -116,7 +116,7 @@ impl EventLog {
         let demoted = if level == Level::Info { Level::Debug } else { level };
         match self.id {
             CONTROL => log::log!(demoted, "control shard: {text}"),
-            shard if self.is_placed => log::log!(demoted, "shard {shard}: {text}"),
+            shard if self.is_data_shard => log::log!(demoted, "shard {shard}: {text}"),
             _ => log::log!(level, "{text}"),
         }
     }

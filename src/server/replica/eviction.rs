@@ -49,14 +49,14 @@ pub(crate) struct Evictor {
     rng: Mutex<fastrand::Rng>,
     evicted: AtomicU64,
     /// Wakes the background task.
-    signal: Signal,
+    wake_task: Signal,
 }
 
 impl Evictor {
     pub(crate) fn new(replicas: &Arc<Replicas>) -> Self {
         let (host, reads) = (Arc::clone(&replicas.home.host), Reads::new(Arc::clone(replicas)));
-        let (rng, evicted, signal) = Default::default();
-        Self { host, replicas: Arc::clone(replicas), reads, rng, evicted, signal }
+        let (rng, evicted, wake_task) = Default::default();
+        Self { host, replicas: Arc::clone(replicas), reads, rng, evicted, wake_task }
     }
 
     /// Starts the background task, and registers the callback with which other threads evict. Call it once the node has
@@ -76,7 +76,7 @@ impl Evictor {
         self.host.memory.change(|budget| budget.policy = policy);
         self.reads.exchange();
         self.refresh_memory_usage();
-        self.signal.notify(1);
+        self.wake_task.notify(1);
     }
 
     /// How many keys this node has chosen to evict.
@@ -87,7 +87,7 @@ impl Evictor {
     /// Handles a peer's list of recently read keys, or its subscription to this node's lists.
     pub(crate) fn receive(&self, peer: NodeId, frame: &[u8]) {
         if self.reads.receive(peer, frame) {
-            self.signal.notify(1);
+            self.wake_task.notify(1);
         }
     }
 
@@ -108,7 +108,7 @@ impl Evictor {
             }
         }
         if self.host.memory.is_eviction_due() {
-            self.signal.notify(1);
+            self.wake_task.notify(1);
         }
     }
 
@@ -159,7 +159,7 @@ impl Evictor {
 
 impl Drop for Evictor {
     fn drop(&mut self) {
-        self.signal.notify(1);
+        self.wake_task.notify(1);
     }
 }
 
@@ -167,7 +167,7 @@ impl Drop for Evictor {
 /// or dropped.
 async fn enforce_budget(weak: Weak<Evictor>) {
     while let Some(evictor) = weak.upgrade().filter(|it| !it.host.is_closed()) {
-        let woken = evictor.signal.listen();
+        let woken = evictor.wake_task.listen();
         let is_tracking_reads = evictor.reads.exchange();
         evictor.host.memory.evict_if_due();
         let is_busy = is_tracking_reads || evictor.host.memory.is_eviction_due();

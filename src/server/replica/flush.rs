@@ -22,12 +22,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(1);
 impl Replica {
     /// Carries out and empties the output. Returns the position up to which the journal must be durable before clients
     /// get their replies, if they have to wait.
-    pub(crate) fn flush(&self, data: &mut Guarded, now: Time) -> Option<Position> {
+    pub(crate) fn flush(&self, guarded: &mut Guarded, now: Time) -> Option<Position> {
         // In a partitioned cluster, the shard's `ReplicaAgent` may have messages of its own to send.
-        let routed = self.complete_output(data, now);
-        self.publish_memory(data);
-        self.publish_size(data);
-        let Guarded { shard, output, placed } = data;
+        let agent_messages = self.complete_output(guarded, now);
+        self.publish_memory(guarded);
+        self.publish_size(guarded);
+        let Guarded { shard, output, placed } = guarded;
 
         let wait_for = self.append(&mut output.append);
         // Tell strong mode whether the disk takes writes. `durable` is the node's journal, if it has one.
@@ -63,10 +63,10 @@ impl Replica {
         self.emit_events(shard, now, output.events.drain(..));
         self.answer(wait_for, &mut output.reply, shard.answered());
         if let Some(placed) = placed {
-            self.send_routed(placed, shard, wait_for, routed);
+            self.send_routed(placed, shard, wait_for, agent_messages);
         }
-        if let Some(lost) = shard.take_losses() {
-            self.host.record_losses(shard, lost);
+        if let Some(conflict_losers) = shard.take_losses() {
+            self.host.record_losses(shard, conflict_losers);
         }
         shard.take_notices().into_iter().for_each(|notice| self.event_log.log_notice(notice));
         // A Redis listener calls `flush_pushes_if_due` for the home replica only, so a data shard's timer must send its
@@ -98,15 +98,20 @@ impl Replica {
 
     /// Sends pub/sub messages to the peers. Batched pushes and log decisions are sent first, so that the messages leave
     /// after the writes that were made before them.
-    pub(super) fn send_published(&self, data: &mut Guarded, now: Time, messages: Vec<Published>) {
+    pub(super) fn send_published(
+        &self,
+        guarded: &mut Guarded,
+        now: Time,
+        messages: Vec<Published>,
+    ) {
         // `is_local` is false in strong mode and during a switch, when earlier writes may be waiting in delayed
         // decisions.
         if self.deadlines.pushes_due().is_some() || !self.is_local() {
-            data.shard.run_strong(now, StrongInput::SendDecisions, &mut data.output);
-            data.output.comes_back = false;
-            self.flush(data, now);
+            guarded.shard.run_strong(now, StrongInput::SendDecisions, &mut guarded.output);
+            guarded.output.comes_back = false;
+            self.flush(guarded, now);
         }
-        let peers: Vec<_> = data.shard.peers().collect();
-        self.host.send(&peers, Lane::Talk, data.shard.wrap(Message::Publish { messages }));
+        let peers: Vec<_> = guarded.shard.peers().collect();
+        self.host.send(&peers, Lane::Talk, guarded.shard.wrap(Message::Publish { messages }));
     }
 }

@@ -83,18 +83,18 @@ impl Replica {
     /// and this batch adds to it. `now` may be slightly old.
     #[inline]
     pub(crate) fn try_share(&self, now: Time) -> Option<ShardGuard<'_>> {
-        Some(self.shared_guard(self.shard.try_lock()?, now))
+        Some(self.batch_guard(self.shard.try_lock()?, now))
     }
 
     /// Like `try_share`, but waits for the lock.
     pub(crate) fn share(&self) -> ShardGuard<'_> {
-        self.shared_guard(self.shard.lock(), self.host.now())
+        self.batch_guard(self.shard.lock(), self.host.now())
     }
 
     /// Builds the guard for a batch of clients' commands. If `now` is before the shard's latest time, it uses that time
     /// instead.
     #[inline]
-    fn shared_guard<'a>(&'a self, data: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
+    fn batch_guard<'a>(&'a self, data: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
         let mut guard = ShardGuard::without_flush(self, data, now);
         // `is_placed` means a data shard of a partitioned cluster. Its inbox may contain routed requests, which this
         // batch must not overtake.

@@ -44,7 +44,7 @@ pub(super) struct Inbox {
     /// The sum of the bytes in `inputs`.
     bytes: AtomicUsize,
     /// How many inputs have ever left the queue.
-    taken: AtomicUsize,
+    dequeued: AtomicUsize,
     /// Whether a job of the event loop is about to handle the queue.
     has_job: AtomicBool,
 }
@@ -53,9 +53,9 @@ impl Inbox {
     /// Whether an input that was already queued at the previous call is still waiting. A timer calls this to notice a
     /// busy shard. The caller keeps `enqueued_before` between calls; it stores how many inputs had ever been queued.
     pub(super) fn is_held_up(&self, enqueued_before: &mut usize) -> bool {
-        let (inputs, taken) = (self.inputs.lock(), self.taken.load(Ordering::Relaxed));
-        let enqueued_at_last_call = std::mem::replace(enqueued_before, taken + inputs.len());
-        taken < enqueued_at_last_call
+        let (inputs, dequeued) = (self.inputs.lock(), self.dequeued.load(Ordering::Relaxed));
+        let enqueued_at_last_call = std::mem::replace(enqueued_before, dequeued + inputs.len());
+        dequeued < enqueued_at_last_call
     }
 
     fn is_empty(&self) -> bool {
@@ -74,7 +74,7 @@ impl Inbox {
         let (bytes, input) = inputs.pop_front()?;
         self.bytes.fetch_sub(bytes, Ordering::SeqCst);
         self.count.fetch_sub(1, Ordering::SeqCst);
-        self.taken.fetch_add(1, Ordering::Relaxed);
+        self.dequeued.fetch_add(1, Ordering::Relaxed);
         Some(input)
     }
 }
@@ -166,7 +166,7 @@ impl Replica {
     /// `event_loop_inputs` is how many inputs the event loop's job should handle itself, and 0 for other callers. Until
     /// that many are done, the time limit is the longer `WATCH_INTERVAL`. Going on beyond that could make the watchdog
     /// replace the event loop's thread.
-    fn drain(&self, mut own_inputs: usize) {
+    fn drain(&self, mut event_loop_inputs: usize) {
         let mut began = None;
         loop {
             // One thread queues an input and then tries the lock, while another unlocks and then checks the queue. The
@@ -187,14 +187,14 @@ impl Replica {
             let began = *began.get_or_insert_with(Instant::now);
             while let Some(input) = self.inbox.pop() {
                 self.process(&mut data, input);
-                own_inputs = own_inputs.saturating_sub(1);
+                event_loop_inputs = event_loop_inputs.saturating_sub(1);
                 if self.inbox.is_empty() || began.elapsed() >= DRAIN_TIME_MAX {
                     break;
                 }
             }
             drop(data);
             drop(cork);
-            let time_max = if own_inputs > 0 { WATCH_INTERVAL } else { DRAIN_TIME_MAX };
+            let time_max = if event_loop_inputs > 0 { WATCH_INTERVAL } else { DRAIN_TIME_MAX };
             if !self.inbox.is_empty()
                 && began.elapsed() >= time_max
                 && let Some(replica) = self.this.upgrade()

@@ -24,7 +24,7 @@ use crate::server::rpc::watch::Query;
 use crate::task;
 
 /// A jump of the wall clock counts only above this size. A smaller one moves an expiry too little to matter to a watch.
-const CLOCK_STEP_MILLISECONDS: u64 = 1_000;
+const CLOCK_JUMP_MILLISECONDS: u64 = 1_000;
 
 /// The home replica, and the replicas that hold user keys.
 pub(crate) struct Replicas {
@@ -89,8 +89,8 @@ impl Replicas {
 
     /// Adds the replica of a launched data shard.
     pub(crate) fn insert(&self, mut data: Guarded) -> Arc<Replica> {
-        let ended = self.incarnations.lock().remove(&data.shard.config().shard);
-        data.shard.inherit_incarnations(ended.unwrap_or_default());
+        let ended_incarnations = self.incarnations.lock().remove(&data.shard.config().shard);
+        data.shard.inherit_incarnations(ended_incarnations.unwrap_or_default());
         let (host, durable) = (Arc::clone(&self.home.host), self.home.durable.clone());
         let replica = Replica::new(host, data, durable, &self.sampler);
         *self.data[usize::from(replica.id.0)].write() = Some(Arc::clone(&replica));
@@ -101,8 +101,8 @@ impl Replicas {
     /// Removes a data shard's replica, and keeps its counters and incarnations.
     pub(crate) fn remove(&self, shard: ShardId) {
         let Some(replica) = self.get(shard) else { return };
-        let ended = replica.lock().shard().incarnations();
-        self.incarnations.lock().insert(shard, ended);
+        let ended_incarnations = replica.lock().shard().incarnations();
+        self.incarnations.lock().insert(shard, ended_incarnations);
         let mut deleted_counters = self.deleted_counters.lock();
         *deleted_counters = add_counters(&deleted_counters, replica.lock().shard().counters());
         *self.data[usize::from(shard.0)].write() = None;
@@ -128,14 +128,14 @@ impl Replicas {
     /// Alerts watches to what no write tells them: that the node does not serve, or that the wall clock has jumped,
     /// which changes which keys have expired. `last_clocks` has the monotonic and the wall clock as of the last call,
     /// and is updated.
-    pub(crate) fn alert_watches(&self, reading: &mut (Instant, WallTime), is_serving: bool) {
+    pub(crate) fn alert_watches(&self, last_clocks: &mut (Instant, WallTime), is_serving: bool) {
         let queues = &self.home.host.change_queues;
-        let (last_instant, last_wall) = *reading;
+        let (last_instant, last_wall) = *last_clocks;
         let (instant, now) = (Instant::now(), wall());
-        *reading = (instant, now);
+        *last_clocks = (instant, now);
         let expected_millis = last_wall.0 + (instant - last_instant).as_millis() as u64;
-        let has_clock_stepped = expected_millis.abs_diff(now.0) > CLOCK_STEP_MILLISECONDS;
-        if has_clock_stepped && queues.has_watches() {
+        let has_clock_jumped = expected_millis.abs_diff(now.0) > CLOCK_JUMP_MILLISECONDS;
+        if has_clock_jumped && queues.has_watches() {
             for replica in self.data() {
                 replica.handle(Input::Wake(wall()));
                 // If the clock went back, expired keys may be visible again.

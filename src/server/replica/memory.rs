@@ -56,14 +56,14 @@ impl Replica {
             return;
         };
         // `placed` is set in a partitioned cluster, where a replica may be moving in or out, or already deleted.
-        let new = match &data.placed {
+        let new_usage = match &data.placed {
             Some(placed) if placed.is_deleted() => Usage::default(),
             _ if !memory.is_limited() => return,
             placed => data.shard.memory_usage(placed.as_ref().is_none_or(|it| it.is_serving())),
         };
-        let old = std::mem::replace(&mut *published_usage.lock(), new);
-        if old != new {
-            memory.change(|budget| budget.usage = budget.usage.replace(old, new));
+        let old_usage = std::mem::replace(&mut *published_usage.lock(), new_usage);
+        if old_usage != new_usage {
+            memory.change(|budget| budget.usage = budget.usage.replace(old_usage, new_usage));
         }
     }
 

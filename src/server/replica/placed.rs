@@ -91,7 +91,7 @@ impl Replica {
     /// Completes the shard's output before a flush, with `Shard::finish`. If the replica has an agent, the agent makes
     /// that call, and this returns the messages that the agent wants to send.
     pub(crate) fn complete_output(&self, data: &mut Guarded, now: Time) -> Vec<Outgoing> {
-        let Some(routed) = self.with_agent(data, now, ReplicaAgent::finish) else {
+        let Some(outgoing) = self.with_agent(data, now, ReplicaAgent::finish) else {
             data.shard.finish(now, &mut data.output);
             return Vec::new();
         };
@@ -102,9 +102,9 @@ impl Replica {
         if data.placed.as_ref().is_some_and(|placed| placed.is_deleted) {
             data.output.clear();
             data.shard.answered().clear();
-            return routed.into_iter().filter(|it| !it.message.needs_sync()).collect();
+            return outgoing.into_iter().filter(|it| !it.message.needs_sync()).collect();
         }
-        routed
+        outgoing
     }
 
     /// Sends the agent's messages when the journal is durable up to `wait_for`, or at once if that is `None`.
@@ -116,13 +116,13 @@ impl Replica {
         placed: &Placed,
         shard: &Shard,
         wait_for: Option<Position>,
-        routed: Vec<Outgoing>,
+        outgoing: Vec<Outgoing>,
     ) {
-        let Some(outbox) = placed.outbox.upgrade().filter(|_| !routed.is_empty()) else {
+        let Some(outbox) = placed.outbox.upgrade().filter(|_| !outgoing.is_empty()) else {
             return;
         };
-        self.sample_routed(shard, &routed);
-        for Outgoing { to, message } in routed {
+        self.sample_routed(shard, &outgoing);
+        for Outgoing { to, message } in outgoing {
             let wait_for = if message.needs_sync() { self.sync() } else { wait_for };
             let Some(position) = wait_for else {
                 outbox.send(to, self.id, message);

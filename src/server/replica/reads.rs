@@ -55,7 +55,7 @@ struct Subscriptions {
     own: Option<(Vec<NodeId>, Vec<ShardId>, Time)>,
     /// The time by which the peers will have reported their popular keys. Set only if this node already had many keys
     /// when it first subscribed.
-    informed_at: Option<Time>,
+    reports_due_at: Option<Time>,
 }
 
 impl Subscriptions {
@@ -79,7 +79,7 @@ impl Subscriptions {
             None if peers.is_empty() => return false,
             None if has_many_keys => {
                 // A key that is being read is reported at least once per `LEASE_MILLISECONDS`.
-                self.informed_at = Some(now + Duration::from_millis(LEASE_MILLISECONDS.into()));
+                self.reports_due_at = Some(now + Duration::from_millis(LEASE_MILLISECONDS.into()));
             }
             _ => {}
         }
@@ -101,7 +101,7 @@ impl Reads {
 
     /// Whether keys that are popular elsewhere may still look unused here, as after a restart.
     pub(super) fn awaits_reports(&self, now: Time) -> bool {
-        self.subscriptions.lock().informed_at.is_some_and(|at| now < at)
+        self.subscriptions.lock().reports_due_at.is_some_and(|at| now < at)
     }
 
     /// Renews this node's subscription and sends its reports. Returns whether reads are tracked.
@@ -118,7 +118,7 @@ impl Reads {
                 peers.iter().for_each(|peer| send(host, *peer, &message));
             }
         } else {
-            (subscriptions.own, subscriptions.informed_at) = (None, None);
+            (subscriptions.own, subscriptions.reports_due_at) = (None, None);
         }
         let subscribers = &mut subscriptions.subscribers;
         subscribers.retain(|_, (_, renewed_at)| now.since(*renewed_at) < SUBSCRIPTION_TIME);

@@ -17,7 +17,7 @@ use crate::protocol::time::Time;
 use crate::server::rpc::timeline::{Note, Timeline};
 
 /// How long recording continues after a viewer's last request: enough to change tabs.
-const LEASE: Duration = Duration::from_secs(15);
+const RECORDING_TIME: Duration = Duration::from_secs(15);
 
 /// How far back the notes reach, and how many are kept: about 2 MB.
 const HISTORY: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ impl Recorder {
         let mut recording = self.recording.lock();
         let recording = recording.get_or_insert_with(|| Recording::new(now));
         self.is_on.store(true, Ordering::Relaxed);
-        recording.ends_at = now + LEASE;
+        recording.ends_at = now + RECORDING_TIME;
         // How many notes the viewer has not read. `None` for a new viewer, or for a cursor that is ahead of this
         // recording.
         let unread = cursor.and_then(|cursor| recording.cursor.checked_sub(cursor));
@@ -78,9 +78,11 @@ impl Recorder {
         // latest log slots.
         recording.position.take_if(|_| misses_notes);
         recording.record_position(now, shard);
-        let count = unread.unwrap_or(u64::MAX).saturating_add(recording.cursor - cursor_before);
-        let skipped = recording.notes.len().saturating_sub(count.min(notes_max as u64) as usize);
-        let notes = recording.notes.iter().skip(skipped);
+        let unread_now =
+            unread.unwrap_or(u64::MAX).saturating_add(recording.cursor - cursor_before);
+        let first_index =
+            recording.notes.len().saturating_sub(unread_now.min(notes_max as u64) as usize);
+        let notes = recording.notes.iter().skip(first_index);
         Timeline {
             now: now.since(Time::START),
             cursor: recording.cursor,
@@ -197,7 +199,7 @@ mod tests {
         assert_eq!(recorder.read(at(10), &shard, None, usize::MAX).notes.len(), NOTES_MAX);
         let few = recorder.read(at(10), &shard, Some(second.cursor), 5);
         assert!(matches!(few.notes[..], [_, _, _, _, (_, Note::Reached(..))]));
-        flood(10 + LEASE.as_secs());
+        flood(10 + RECORDING_TIME.as_secs());
         assert!(!recorder.is_on() && recorder.recording.lock().is_none());
     }
 }

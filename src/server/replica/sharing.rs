@@ -97,12 +97,12 @@ impl Replica {
     pub(crate) fn ensure_flushed(
         &self,
         output: Unflushed,
-        batches_pushes: bool,
+        may_delay_pushes: bool,
     ) -> Option<Position> {
         let has_unflushed = true;
         while self.sharing.is_pending(Some(output)) {
             match self.try_share(self.host.now()) {
-                Some(guard) => _ = guard.finish_batch(batches_pushes, has_unflushed),
+                Some(guard) => _ = guard.finish_batch(may_delay_pushes, has_unflushed),
                 None => std::thread::yield_now(),
             }
         }

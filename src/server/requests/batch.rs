@@ -155,7 +155,7 @@ impl<'a> Batch<'a> {
         // In a partitioned cluster, split the task by shard. If it concerns only one shard, try to execute it directly.
         let parts = split::split(layout, task, fastrand::u64(..));
         if let Split::One(shard) = parts
-            && let Some(outcome) = self.submit_placed(layout, shard, client, task)?
+            && let Some(outcome) = self.execute_directly(layout, shard, client, task)?
         {
             return Ok(Submitted::Done(outcome));
         }
@@ -172,7 +172,7 @@ impl<'a> Batch<'a> {
                 }
                 // Route this part if its shard is busy. Returning `Busy` would make the caller repeat the whole task,
                 // of which other parts may already have been executed.
-                self.submit_placed(layout, shard, client, part)
+                self.execute_directly(layout, shard, client, part)
                     .inspect_err(|Busy| local.use_route())
                     .ok()?
             });
@@ -183,7 +183,7 @@ impl<'a> Batch<'a> {
     /// In a partitioned cluster, executes a task at this node's replica of `shard`. Returns `None` if the task has to
     /// be routed.
     #[inline]
-    fn submit_placed(
+    fn execute_directly(
         &mut self,
         layout: Layout,
         shard: ShardId,

@@ -113,7 +113,7 @@ impl Requests {
     ) -> bool {
         let mut backoff = Backoff::until(deadline);
         loop {
-            let holds = match self.answering_replica(shard) {
+            let is_visible = match self.answering_replica(shard) {
                 Some(replica) => {
                     self.while_answering(shard, replica.await_dot(dot, deadline)).await
                 }
@@ -124,8 +124,8 @@ impl Requests {
                         .and_then(|holders| holders.first()?.holds)
                 }
             };
-            if holds == Some(true) || !backoff.pause().await {
-                return holds == Some(true);
+            if is_visible == Some(true) || !backoff.pause().await {
+                return is_visible == Some(true);
             }
         }
     }
@@ -171,9 +171,11 @@ impl Requests {
                 (None, Some(round_trip)) => 2 * round_trip,
             };
             // `Hold` waits until the replica has the write, and reports when it arrived. With a zero wait it only asks.
-            let hold = Command::Hold(dot, Duration::ZERO);
-            let call =
-                timeout(time_limit, Box::pin(host.timed_command(holder.node, Some(shard), hold)));
+            let arrival_query = Command::Hold(dot, Duration::ZERO);
+            let call = timeout(
+                time_limit,
+                Box::pin(host.timed_command(holder.node, Some(shard), arrival_query)),
+            );
             let arrival = call.await.ok().and_then(|it| it.arrival());
             if holder.holds.is_none() && arrival.is_some() {
                 (holder.holds, holder.after) = (Some(true), Some(began.elapsed()));
@@ -198,9 +200,9 @@ impl Requests {
         loop {
             let copies = match self.answering_replica(shard).filter(|_| count > 0) {
                 Some(replica) => {
-                    let peers =
+                    let peer_copies =
                         self.while_answering(shard, replica.wait(dot, count, deadline)).await;
-                    peers.unwrap_or(0) + usize::from(replica.lock().shard().holds(dot))
+                    peer_copies.unwrap_or(0) + usize::from(replica.lock().shard().holds(dot))
                 }
                 None => {
                     let holders = self.survey(shard, dot, enough, deadline).await;

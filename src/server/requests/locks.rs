@@ -87,7 +87,7 @@ enum Purpose {
 pub(super) struct Locks<'a> {
     replicas: &'a OwnReplicas<'a>,
     /// `None` if the batch runs on a thread that may wait for a lock.
-    thread: Option<&'a EventThread>,
+    event_loop: Option<&'a EventThread>,
     held: Option<(BatchReplica<'a>, ShardGuard<'a>)>,
     /// Whether `lock_to_read` was called since the current lock was taken.
     has_read: bool,
@@ -148,10 +148,10 @@ impl BatchReplica<'_> {
 }
 
 impl<'a> Locks<'a> {
-    pub(super) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
+    pub(super) fn new(replicas: &'a OwnReplicas<'a>, event_loop: Option<&'a EventThread>) -> Self {
         Self {
             replicas,
-            thread,
+            event_loop,
             held: None,
             has_read: false,
             locked_since: None,
@@ -162,13 +162,13 @@ impl<'a> Locks<'a> {
 
     #[inline]
     pub(super) fn has_siblings(&self) -> bool {
-        self.thread.is_some_and(|it| it.has_siblings)
+        self.event_loop.is_some_and(|it| it.has_siblings)
     }
 
     /// Whether the batch runs on a listener's only event loop, whose clients wait for each other anyway.
     #[inline]
     pub(super) fn is_only_loop(&self) -> bool {
-        self.thread.is_some_and(|it| !it.has_siblings)
+        self.event_loop.is_some_and(|it| !it.has_siblings)
     }
 
     /// Locks a replica. Returns `None` if an event loop would have to wait; the loop is then woken when the lock is
@@ -182,7 +182,7 @@ impl<'a> Locks<'a> {
         local: BatchReplica<'a>,
         is_brief: bool,
     ) -> Option<&mut ShardGuard<'a>> {
-        self.lock_as(self.thread, local, is_brief, Purpose::Write)
+        self.lock_as(self.event_loop, local, is_brief, Purpose::Write)
     }
 
     /// Like `lock`, for work that takes constant time.
@@ -203,18 +203,18 @@ impl<'a> Locks<'a> {
                 // Do not flush the other batches' output yet. The last line does that, once this read is sure to keep
                 // the lock.
                 let is_brief = true;
-                self.lock_as(self.thread, local, is_brief, Purpose::Read)?;
+                self.lock_as(self.event_loop, local, is_brief, Purpose::Read)?;
                 // The lock may have been reserved for writers while this thread waited.
                 if !turns.is_reserved_for_writers(host) {
                     break;
                 }
             }
             self.unlock_unflushed();
-            match self.thread {
+            match self.event_loop {
                 // An event loop cannot wait for the writer, which may be one of its own clients, or may have
                 // disconnected. So it wakes itself, and retries in its next iteration.
-                Some(thread) => {
-                    thread.waker.wake_by_ref();
+                Some(event_loop) => {
+                    event_loop.waker.wake_by_ref();
                     std::thread::yield_now();
                     return None;
                 }
@@ -223,7 +223,7 @@ impl<'a> Locks<'a> {
         }
         self.has_read = true;
         let is_brief = false;
-        self.lock_as(self.thread, local, is_brief, Purpose::Read)
+        self.lock_as(self.event_loop, local, is_brief, Purpose::Read)
     }
 
     #[inline]
@@ -244,8 +244,8 @@ impl<'a> Locks<'a> {
 
     /// Waits for the lock, even on an event loop.
     pub(super) fn wait_for(&mut self, local: BatchReplica<'a>) -> &mut ShardGuard<'a> {
-        let (thread, is_brief) = (None, false);
-        self.lock_as(thread, local, is_brief, Purpose::Write)
+        let (event_loop, is_brief) = (None, false);
+        self.lock_as(event_loop, local, is_brief, Purpose::Write)
             .expect("only an event loop does not wait")
     }
 
@@ -254,7 +254,7 @@ impl<'a> Locks<'a> {
     #[inline]
     fn lock_as(
         &mut self,
-        thread: Option<&EventThread>,
+        event_loop: Option<&EventThread>,
         local: BatchReplica<'a>,
         is_brief: bool,
         purpose: Purpose,
@@ -266,7 +266,7 @@ impl<'a> Locks<'a> {
             let guard = local
                 .replica
                 .try_share(now)
-                .or_else(|| lock_contended(thread, local, now, purpose))?;
+                .or_else(|| lock_contended(event_loop, local, now, purpose))?;
             if purpose == Purpose::Write {
                 local.replica.turns.begin_write();
             }
@@ -311,7 +311,7 @@ impl<'a> Locks<'a> {
             return self.wait_position;
         }
         // An event loop sends held-back pushes when they are due, so the shard may batch them for it.
-        let batches_pushes = self.thread.is_some();
+        let batches_pushes = self.event_loop.is_some();
         if let Some((local, guard)) = self.take_guard() {
             let has_unflushed = local.state.unflushed.get().is_some();
             self.wait_position =
@@ -333,16 +333,18 @@ impl<'a> Locks<'a> {
 /// Acquires a contended lock. An event loop that fails gets `None`, and is woken when the lock is free.
 #[cold]
 fn lock_contended<'a>(
-    thread: Option<&EventThread>,
+    event_loop: Option<&EventThread>,
     local: BatchReplica<'a>,
     now: Time,
     purpose: Purpose,
 ) -> Option<ShardGuard<'a>> {
     // Only a waiting writer is recorded in `Turns`, so that the next read lets it go first.
     let turns = Some(&local.replica.turns).filter(|_| purpose == Purpose::Write);
-    let Some(thread) = thread else { return Some(lock_with_backoff(local.replica, now, turns)) };
+    let Some(event_loop) = event_loop else {
+        return Some(lock_with_backoff(local.replica, now, turns));
+    };
     let began = Instant::now();
-    while thread.has_siblings && !local.state.was_busy.get() && began.elapsed() < SPIN_TIME {
+    while event_loop.has_siblings && !local.state.was_busy.get() && began.elapsed() < SPIN_TIME {
         (0..8).for_each(|_| std::hint::spin_loop());
         if let Some(guard) = local.replica.try_share(now) {
             return Some(guard);
@@ -351,7 +353,7 @@ fn lock_contended<'a>(
 
     local.state.was_busy.set(true);
     turns.inspect(|it| it.record_parked());
-    local.replica.wake_when_unlocked(&thread.waker);
+    local.replica.wake_when_unlocked(&event_loop.waker);
     // Try once more, since the lock may have been released before the waker was registered.
     local.replica.try_share(now)
 }

@@ -78,7 +78,7 @@ impl Requests {
     /// Executes tasks in their order, as one batch. Consecutive writes to one of this node's replicas are submitted
     /// under one lock, so no other write comes between them.
     pub(crate) async fn submit_all(&self, tasks: &[(Client, &Task<'_>)]) -> Vec<Outcome> {
-        let (submitted, position) = {
+        let (submitted, journal_position) = {
             let replicas = OwnReplicas::new(self);
             let mut batch = Batch::new(&replicas, None);
             let submit = |(client, task): &(Client, &Task<'_>)| {
@@ -86,15 +86,16 @@ impl Requests {
                 // needed.
                 let mut mailbox = None;
                 let token = || mailbox.insert(self.home.host.pending.open()).token;
-                let submitted =
-                    batch.submit(*client, task, token).expect("only an event loop does not wait");
+                let submitted = batch
+                    .submit(*client, task, token)
+                    .expect("a batch outside an event loop waits for the lock");
                 (submitted.outcome(), mailbox)
             };
             (tasks.iter().map(submit).collect::<Vec<_>>(), batch.finish())
         };
         let mut outcomes = Vec::with_capacity(tasks.len());
         for (outcome, mailbox) in submitted {
-            outcomes.push(self.home.complete(outcome, position, mailbox).await);
+            outcomes.push(self.home.complete(outcome, journal_position, mailbox).await);
         }
         outcomes
     }

@@ -34,7 +34,7 @@ const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
 /// How long a caller waits for the result of most commands. That is enough for a round trip on the slowest emulated
 /// link, with a retransmission.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a caller waits for `Command::Execute`, and for a page of conflict records with untruncated values. That is
 /// enough for the several round trips of a strong write on the slowest emulated link.
@@ -303,8 +303,8 @@ impl Command {
         match self {
             Self::Replicas(within) => *within,
             Self::Execute(_) | Self::Records(RecordsQuery { shortens: false, .. }) => EXECUTION_MAX,
-            Self::Hold(_, within) => ROUND_TRIP_MAX.saturating_add(*within),
-            _ => ROUND_TRIP_MAX,
+            Self::Hold(_, within) => COMMAND_TIMEOUT.saturating_add(*within),
+            _ => COMMAND_TIMEOUT,
         }
     }
 
@@ -412,12 +412,13 @@ mod tests {
     #[test]
     fn a_survey_of_all_replicas_fits_32_bits() {
         #[derive(Deserialize)]
-        enum Narrow {
+        enum CommandOf32BitNode {
             Survey(Dot, u32, Duration),
         }
         let dot = Dot { origin: Origin(1), seq: 1 };
         let bytes = rmp_serde::to_vec(&Command::survey(dot, usize::MAX, Duration::ZERO)).unwrap();
-        let Narrow::Survey(asked, enough, within) = rmp_serde::from_slice(&bytes).unwrap();
+        let CommandOf32BitNode::Survey(asked, enough, within) =
+            rmp_serde::from_slice(&bytes).unwrap();
         assert_eq!((asked, enough, within), (dot, u32::MAX, Duration::ZERO));
     }
 }

@@ -86,7 +86,7 @@ impl Feed {
                 _ if batch.has_update(&before) => return batch,
                 // If large keys are waiting for a pause to end, wake up at its end even without a new change.
                 Status::Live => match self.queue.next_deferred(Instant::now()) {
-                    Some(pause) => _ = timeout(pause, self.queue.woken()).await,
+                    Some(pause_left) => _ = timeout(pause_left, self.queue.woken()).await,
                     None => self.queue.woken().await,
                 },
                 _ => _ = timeout(CHECK_INTERVAL, self.queue.woken()).await,
@@ -159,7 +159,7 @@ impl Feed {
             if listed.is_none() && changed.is_none() {
                 break;
             }
-            let first = events.len();
+            let first_new_event = events.len();
             if let Some(name) = listed {
                 let (event, _cost) = self.read_value(&name, wall())?;
                 events.push(event);
@@ -167,7 +167,7 @@ impl Feed {
             if let Some((key, read_at)) = changed {
                 self.read_changed(&key, read_at, events)?;
             }
-            bytes += events[first..].iter().map(Event::bytes).sum::<usize>();
+            bytes += events[first_new_event..].iter().map(Event::bytes).sum::<usize>();
         }
         Some(())
     }

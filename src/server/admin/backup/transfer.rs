@@ -28,10 +28,10 @@ use crate::server::rpc;
 use crate::server::rpc::transfer::{Described, Progress, Request, Response, Slice, StoreId};
 
 /// How long a replica in strong mode waits for the quorum read that brings it up to date.
-const READ_TIME: Duration = Duration::from_secs(3);
+const QUORUM_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a replica may take to restore the cells of one request. The caller waits longer, so that it still gets the
 /// response that reports this timeout.
-const WORK_TIME: Duration = Duration::from_secs(45);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(45);
 /// How often a caller checks that the replica's node still has a link.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -82,7 +82,7 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
     let (mut cells, next) = guard.shard().back_up(cursor, SLICE_BYTES);
     drop(guard);
     // Drop the internal keys. Every shard has its own roster under the same keys, so they would collide in the backup.
-    cells.retain(|BackedUp(kept)| !kept.cell.key.is_internal());
+    cells.retain(|BackedUp(saved)| !saved.cell.key.is_internal());
     Slice::of(cells, next)
 }
 
@@ -94,7 +94,7 @@ async fn describe(replica: &Replica, reads_first: bool) -> Described {
     if reads_first && !is_eventual() && replica.lock().shard().has_quorum() {
         // Any read will do, because a quorum read makes the replica apply all decided slots. If it fails, the backup
         // has only the slots applied so far.
-        let _ = timeout(READ_TIME, replica.execute(Operation::Keys(Keys::Size))).await;
+        let _ = timeout(QUORUM_READ_TIMEOUT, replica.execute(Operation::Keys(Keys::Size))).await;
     }
     let guard = replica.lock();
     let (store, held) = (StoreId::of(guard.shard()), guard.shard().vector().to_send());
@@ -116,7 +116,7 @@ async fn restore(replica: &Replica, records: &[u8]) -> Progress {
         })?;
         replica.synced().await.map_err(|stopped| stopped.to_string())
     };
-    let result = timeout(WORK_TIME, work).await;
+    let result = timeout(RESTORE_TIMEOUT, work).await;
     let error = match result {
         Ok(result) => result.err(),
         Err(_) => Some(timeout_message(&cells)),

@@ -72,18 +72,18 @@ struct Progress {
     deadline: Instant,
     /// The table's version plus the number of slots that this node's logs have applied. A move raises the version, and
     /// a change of voters is applied as a slot. So any change of the sum counts as progress.
-    steps: u64,
+    progress_sum: u64,
     /// When the hand-over counts as stalled, unless it makes progress first.
     stalls_at: Instant,
 }
 
 impl Progress {
     fn new(deadline: Instant) -> Self {
-        Self { deadline, steps: 0, stalls_at: Instant::now() + STALL_TIME }
+        Self { deadline, progress_sum: 0, stalls_at: Instant::now() + STALL_TIME }
     }
 
     /// Returns how long a single operation, such as an edit of the table, may take.
-    fn step_timeout(&self) -> Duration {
+    fn operation_timeout(&self) -> Duration {
         STALL_TIME.min(self.deadline.saturating_duration_since(Instant::now()))
     }
 
@@ -93,12 +93,12 @@ impl Progress {
     fn is_advancing(&mut self, replicas: &Replicas, overview: &Overview) -> bool {
         let replicas = replicas.data();
         let slots = replicas.iter().filter_map(|it| it.lock().shard().strong_status().applied);
-        let steps = overview.table().version + slots.sum::<u64>();
+        let progress_sum = overview.table().version + slots.sum::<u64>();
         let is_sending = replicas.iter().any(|replica| {
             let (deltas_sending, _receiving) = replica.lock().shard().exchanges();
             deltas_sending > 0
         });
-        if std::mem::replace(&mut self.steps, steps) != steps || is_sending {
+        if std::mem::replace(&mut self.progress_sum, progress_sum) != progress_sum || is_sending {
             self.stalls_at = Instant::now() + STALL_TIME;
         }
         overview.has_quorum && Instant::now() < self.stalls_at.min(self.deadline)
@@ -118,9 +118,9 @@ impl Partitioned {
         if overview.is_draining(overview.me) || self.host.stopping.is_leaving() {
             return Ok(0);
         }
-        let (begun, version) =
+        let (result, version) =
             self.partition.edit(|table| departure::begin(table, &overview)).await?;
-        begun.map_err(|TooFewNodes { remaining, wanted }| DrainError::TooFew {
+        result.map_err(|TooFewNodes { remaining, wanted }| DrainError::TooFew {
             remaining,
             wanted,
         })?;
@@ -198,8 +198,8 @@ impl Partitioned {
                 (replica, handover)
             })
         };
-        let copies: Vec<_> = self.replicas.data().into_iter().map(spawn).collect();
-        let mut handovers = join_all(copies).await;
+        let handover_tasks: Vec<_> = self.replicas.data().into_iter().map(spawn).collect();
+        let mut handovers = join_all(handover_tasks).await;
         let overview = self.partition.overview();
         // `await_copy` only knows whether some peer has confirmed a replica's writes. Correct its results by the
         // placement table, so that the warning below is about the keys that really depend on this node.
@@ -242,9 +242,9 @@ impl Partitioned {
         }
         let begin = |table: &mut Table| departure::evacuate(table, &overview, &shards_needing_vote);
         let mut progress = Progress::new(deadline);
-        let step_timeout = progress.step_timeout();
+        let operation_timeout = progress.operation_timeout();
         // This fails on a timeout, if the table cannot be changed, or (`false`) if no other node can take replicas.
-        let Ok(Ok((true, version))) = timeout(step_timeout, self.partition.edit(begin)).await
+        let Ok(Ok((true, version))) = timeout(operation_timeout, self.partition.edit(begin)).await
         else {
             return log::warn!("stopping although no other node takes this node's replicas");
         };
@@ -258,12 +258,12 @@ impl Partitioned {
                 if latest.shards_of(overview.me).is_empty() {
                     // The node has no replica left, so the task `leave_when_drained` makes it leave the roster. Wait
                     // briefly for that. Stopping is safe even if it does not happen.
-                    let _ = timeout(step_timeout, self.host.stopping.left()).await;
+                    let _ = timeout(operation_timeout, self.host.stopping.left()).await;
                 }
                 return;
             }
-            let has_no_taker = || latest.eligible_nodes(table).next().is_none();
-            if !progress.is_advancing(&self.replicas, &latest) || has_no_taker() {
+            let has_no_eligible_node = || latest.eligible_nodes(table).next().is_none();
+            if !progress.is_advancing(&self.replicas, &latest) || has_no_eligible_node() {
                 return log::warn!(
                     "stopping without having handed over {}",
                     format_shards(&pending)
@@ -305,7 +305,8 @@ impl Partitioned {
             remove_resting(&mut edited);
             if edited != *overview.table() {
                 // The next iteration shows whether the edit succeeded.
-                let _ = timeout(progress.step_timeout(), self.partition.edit(remove_resting)).await;
+                let _ = timeout(progress.operation_timeout(), self.partition.edit(remove_resting))
+                    .await;
             }
             Timer::after(STOP_POLL_INTERVAL).await;
         }

@@ -135,11 +135,11 @@ impl ClusterRecovery<'_> {
         let (plans, mode, version) = retry(|| self.update_placement(&known_lost)).await?;
         // The first replica in a shard's plan is its coordinator. A shard that starts empty has none, and needs no step
         // 4.
-        let work: Vec<_> = plans
+        let shards_to_recover: Vec<_> = plans
             .iter()
             .filter_map(|(shard, plan)| Some((*shard, *plan.nodes.first()?, &plan.nodes)))
             .collect();
-        for batch in work.chunks(SHARDS_AT_ONCE_MAX) {
+        for batch in shards_to_recover.chunks(SHARDS_AT_ONCE_MAX) {
             self.recover_batch(batch, mode, version).await?;
         }
         // Step 3 has tried to set the mode that the operator asked for. The table refuses strong mode while a switch to
@@ -155,10 +155,10 @@ impl ClusterRecovery<'_> {
             retry(|| self.edit(switch)).await?;
         }
         let version = self.table().version;
-        let is_open =
+        let is_final_table =
             |table: &Table| table.version >= version && table.shards.iter().all(|it| it.is_open);
         // Wait until this node's router follows the new table, and every shard in it takes requests.
-        let is_done = || is_open(&self.partition.table().table);
+        let is_done = || is_final_table(&self.partition.table().table);
         if wait_until(MERGE_TIME, is_done).await {
             Ok(plans)
         } else {

@@ -19,14 +19,14 @@ const RESOLUTION_NANOS: u64 = 1_000_000;
 #[derive(Default)]
 pub(super) struct Arrivals {
     /// For each origin, the last dot up to which no write is missing. In the order of the version vector.
-    held: Vec<Dot>,
+    last_dots: Vec<Dot>,
     /// The oldest entry comes first.
     entries: VecDeque<Entry>,
 }
 
-/// Says that the writes of `last`'s origin after sequence number `after`, up to `last`, arrived at the time `at`.
+/// Says that the writes of `last`'s origin after sequence number `previous_seq`, up to `last`, arrived at the time `at`.
 struct Entry {
-    after: u64,
+    previous_seq: u64,
     last: Dot,
     at: Time,
 }
@@ -37,20 +37,20 @@ impl Arrivals {
         let mut origin_count = 0;
         for (index, (origin, ranges)) in vector.iter().enumerate() {
             // The vector's origins have changed. Move this origin's last dot to its new index, or start it at 0.
-            if self.held.get(index).is_none_or(|it| it.origin != origin) {
-                let old_index = self.held.iter().position(|it| it.origin == origin);
-                let seq = old_index.map_or(0, |old_index| self.held.remove(old_index).seq);
-                self.held.insert(index, Dot { origin, seq });
+            if self.last_dots.get(index).is_none_or(|it| it.origin != origin) {
+                let old_index = self.last_dots.iter().position(|it| it.origin == origin);
+                let seq = old_index.map_or(0, |old_index| self.last_dots.remove(old_index).seq);
+                self.last_dots.insert(index, Dot { origin, seq });
             }
             // `dense` is the highest sequence number without a gap before it.
             let last = Dot { origin, seq: ranges.dense() };
-            let after = std::mem::replace(&mut self.held[index], last).seq;
-            if last.seq > after {
-                self.add(Entry { after, last, at: now() });
+            let previous_seq = std::mem::replace(&mut self.last_dots[index], last).seq;
+            if last.seq > previous_seq {
+                self.add(Entry { previous_seq, last, at: now() });
             }
             origin_count += 1;
         }
-        self.held.truncate(origin_count);
+        self.last_dots.truncate(origin_count);
     }
 
     /// Returns when `dot` and all earlier writes of its origin had arrived. Returns `None` if they have not, or the
@@ -58,7 +58,7 @@ impl Arrivals {
     pub(super) fn time_of(&self, dot: Dot) -> Option<Time> {
         let mut newest_first =
             self.entries.iter().rev().filter(|entry| entry.last.origin == dot.origin);
-        let entry = newest_first.find(|entry| entry.after < dot.seq)?;
+        let entry = newest_first.find(|entry| entry.previous_seq < dot.seq)?;
         (dot.seq <= entry.last.seq).then_some(entry.at)
     }
 
@@ -67,8 +67,8 @@ impl Arrivals {
         let interval = |it: &Entry| it.at.as_nanos() / RESOLUTION_NANOS;
         let recent = self.entries.iter_mut().rev();
         let mut recent = recent.take_while(|it| interval(it) == interval(&entry));
-        if let Some(shared) = recent.find(|it| it.last.origin == entry.last.origin) {
-            (shared.last, shared.at) = (entry.last, entry.at);
+        if let Some(existing) = recent.find(|it| it.last.origin == entry.last.origin) {
+            (existing.last, existing.at) = (entry.last, entry.at);
             return;
         }
         if self.entries.len() == ENTRIES_MAX {

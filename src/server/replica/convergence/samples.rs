@@ -94,12 +94,12 @@ struct Sample {
     issued: Time,
     /// The members that have not confirmed the write, each with the time at which it was sent an arrival request. The
     /// time is `None` if no request has gone out over the member's current link.
-    awaited: BTreeMap<NodeId, Option<Time>>,
+    unconfirmed: BTreeMap<NodeId, Option<Time>>,
     /// The unconfirmed members that were linked when the sample opened. It is emptied when one of them loses its link,
     /// so that the sample counts only once in `peer_lost`, and not in [`ConvergenceMetrics::linked`].
     linked: BTreeSet<NodeId>,
     /// The time from the write's issue to the latest of its arrivals so far.
-    slowest: Duration,
+    slowest_arrival: Duration,
 }
 
 impl Default for Results {
@@ -188,28 +188,32 @@ impl Samples {
         linked: BTreeSet<NodeId>,
     ) -> u64 {
         let sent_at = |member: &NodeId| linked.contains(member).then_some(now);
-        let awaited = members.iter().map(|member| (*member, sent_at(member))).collect();
+        let unconfirmed = members.iter().map(|member| (*member, sent_at(member))).collect();
         let id = fastrand::u64(..);
-        self.open.insert(id, Sample { dot, issued, awaited, linked, slowest: Duration::ZERO });
+        self.open.insert(
+            id,
+            Sample { dot, issued, unconfirmed, linked, slowest_arrival: Duration::ZERO },
+        );
         id
     }
 
     /// Records a peer's response. After the last response, it records the sample's result.
     pub(super) fn confirm(&mut self, id: u64, peer: NodeId, report: &ArrivalReport, now: Time) {
         let Some(sample) = self.open.get_mut(&id) else { return };
-        let Some(sent_at) = sample.awaited.remove(&peer) else { return };
+        let Some(sent_at) = sample.unconfirmed.remove(&peer) else { return };
         // Estimate when the write arrived, without comparing the two nodes' clocks. The time since the request, less
         // the peer's wait, is what the request and the response spent travelling. That gives the response's one-way
         // delay. The write arrived `ago` before the response left.
         let travelled = now.since(sent_at.unwrap_or(sample.issued)).saturating_sub(report.waited);
         let since_arrival = one_way(travelled, report.round_trip).saturating_add(report.ago);
-        sample.slowest = sample.slowest.max(now.since(sample.issued).saturating_sub(since_arrival));
+        sample.slowest_arrival =
+            sample.slowest_arrival.max(now.since(sample.issued).saturating_sub(since_arrival));
         let mut results = self.results.lock();
         if sample.linked.remove(&peer) && sample.linked.is_empty() {
-            results.metrics.linked.observe(sample.slowest.as_secs_f64());
+            results.metrics.linked.observe(sample.slowest_arrival.as_secs_f64());
         }
-        if sample.awaited.is_empty() {
-            results.add(sample.issued, now, sample.slowest);
+        if sample.unconfirmed.is_empty() {
+            results.add(sample.issued, now, sample.slowest_arrival);
             self.open.remove(&id);
         }
     }
@@ -219,7 +223,7 @@ impl Samples {
     pub(super) fn peer_lost(&mut self, peer: NodeId) {
         self.drop_routed(peer, |_| true);
         for sample in self.open.values_mut() {
-            sample.awaited.entry(peer).and_modify(|sent_at| *sent_at = None);
+            sample.unconfirmed.entry(peer).and_modify(|sent_at| *sent_at = None);
             if sample.linked.contains(&peer) {
                 sample.linked.clear();
                 self.results.lock().metrics.peer_lost += 1;
@@ -236,18 +240,18 @@ impl Samples {
         send_request: impl Fn(NodeId, u64, Dot) -> bool,
     ) {
         self.open.retain(|id, sample| {
-            sample.awaited.retain(|peer, _| members.contains(peer));
+            sample.unconfirmed.retain(|peer, _| members.contains(peer));
             for (peer, sent_at) in
-                sample.awaited.iter_mut().filter(|(_, sent_at)| sent_at.is_none())
+                sample.unconfirmed.iter_mut().filter(|(_, sent_at)| sent_at.is_none())
             {
                 *sent_at = send_request(*peer, *id, sample.dot).then_some(now);
             }
-            if sample.awaited.is_empty() {
+            if sample.unconfirmed.is_empty() {
                 let mut results = self.results.lock();
                 results.metrics.peer_lost += u64::from(!sample.linked.is_empty());
-                results.add(sample.issued, now, sample.slowest);
+                results.add(sample.issued, now, sample.slowest_arrival);
             }
-            !sample.awaited.is_empty()
+            !sample.unconfirmed.is_empty()
         });
     }
 
@@ -256,7 +260,7 @@ impl Samples {
     pub(super) fn count_overdue(&self, now: Time, overdue_after: Duration) -> usize {
         let is_old = |issued: &Time| now.since(*issued) > overdue_after;
         let is_overdue =
-            |it: &&Sample| is_old(&it.issued) || it.awaited.values().any(Option::is_none);
+            |it: &&Sample| is_old(&it.issued) || it.unconfirmed.values().any(Option::is_none);
         let switched_at = self.results.lock().switched_at;
         let open = self.open.values().filter(is_overdue).map(|it| it.issued);
         let overdue = open.chain(self.pending.values().copied().filter(is_old));

@@ -43,12 +43,15 @@ impl ArrivalRequests {
 
     /// Removes and returns the requests whose writes have arrived. If `has_arrived` is true for a dot, it must be true
     /// for all earlier dots of that origin.
-    pub(super) fn take_satisfied(&mut self, holds: impl Fn(Dot) -> bool) -> Vec<ArrivalRequest> {
+    pub(super) fn take_satisfied(
+        &mut self,
+        has_arrived: impl Fn(Dot) -> bool,
+    ) -> Vec<ArrivalRequest> {
         let mut satisfied = Vec::new();
         self.origins.retain(|&origin, requests| {
             while let Some(first) = requests.first_entry()
                 && let (seq, _) = *first.key()
-                && holds(Dot { origin, seq })
+                && has_arrived(Dot { origin, seq })
             {
                 satisfied.push(first.remove());
             }

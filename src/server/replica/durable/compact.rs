@@ -62,7 +62,7 @@ impl Durable {
     ///
     /// A busy node waits until the journal is as large as the state. An idle node waits only for half of that: its
     /// snapshot delays no client, and the next start has less to read. Both are subject to the `JOURNAL_BYTES_` limits.
-    fn wants_snapshot(&self, disk_bytes: u64, live_bytes: u64, is_idle: bool) -> bool {
+    fn is_journal_long(&self, disk_bytes: u64, live_bytes: u64, is_idle: bool) -> bool {
         let journal_bytes = disk_bytes.saturating_sub(live_bytes);
         let threshold = if is_idle {
             JOURNAL_BYTES_MIN.max(live_bytes / 2)
@@ -77,13 +77,13 @@ impl Durable {
     /// When space runs short (`is_short`), the node refuses writes that add data, but still accepts deletes. Once the
     /// journal has grown by another `space.margin` bytes, it stops altogether (`storage::reserve`). A snapshot can
     /// prevent or end both, by freeing the `garbage`: the part of the files that the present state no longer needs.
-    fn needs_space(&self, space: Space, began_segment: bool) -> bool {
+    fn needs_snapshot_for_space(&self, space: Space, segment_began: bool) -> bool {
         let garbage = self.sizes.garbage(self.journal.appended_bytes());
         let is_nearly_full =
             || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
         // Before writes are refused, a snapshot is worth writing only if it frees at least a quarter of its own size.
         let prevents_refusal =
-            || began_segment && garbage >= self.sizes.live() / 4 && is_nearly_full();
+            || segment_began && garbage >= self.sizes.live() / 4 && is_nearly_full();
         // While new data is refused, the records of deletes add to the garbage and use up the margin. Start the
         // snapshot at half a margin of garbage, so that deletes can use the other half while it is written.
         garbage >= space.margin / 2 && (self.is_short() || prevents_refusal())
@@ -92,10 +92,10 @@ impl Durable {
 
 /// Writes snapshots as they become due, until the node closes.
 pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
-    let (mut last_position, mut began_segment_last_time) = (Position::default(), false);
+    let (mut last_position, mut segment_began_last_check) = (Position::default(), false);
     loop {
         // Wait for a new segment or the next tick. An `unguarded` handle does not keep the journal open meanwhile.
-        let began_segment = {
+        let segment_began = {
             let journal =
                 weak.upgrade().and_then(|it| Some(it.durable.as_ref()?.journal.unguarded()));
             let Some(journal) = journal else { return };
@@ -118,8 +118,9 @@ pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
         let records = position.0 - std::mem::replace(&mut last_position, position).0;
         // If a new segment caused the previous check, the tick may follow it at once. Few records in so short a time do
         // not mean that the node is idle.
-        let began_segment_before = std::mem::replace(&mut began_segment_last_time, began_segment);
-        let is_idle = !began_segment && !began_segment_before && records <= IDLE_RECORDS_MAX;
+        let segment_began_one_check_ago =
+            std::mem::replace(&mut segment_began_last_check, segment_began);
+        let is_idle = !segment_began && !segment_began_one_check_ago && records <= IDLE_RECORDS_MAX;
         let disk_bytes = durable.journal.disk_bytes();
         // Tell the journal again how much disk space to leave for the next snapshot. Replicas also do that when their
         // sizes change, but if two do so concurrently, the older sum may win.
@@ -128,8 +129,8 @@ pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
         // stop the journal.
         let is_due = durable.is_open()
             && space.is_none_or(|it| it.free >= live_bytes)
-            && (durable.wants_snapshot(disk_bytes, live_bytes, is_idle)
-                || space.is_some_and(|it| durable.needs_space(it, began_segment)));
+            && (durable.is_journal_long(disk_bytes, live_bytes, is_idle)
+                || space.is_some_and(|it| durable.needs_snapshot_for_space(it, segment_began)));
         drop(replica);
         if is_due {
             snapshot(&weak).await;

@@ -25,7 +25,7 @@ pub(super) struct Recoveries {
 /// What the merging thread does for one frame.
 enum MergeStep {
     Home(Piece),
-    Other(ShardId, Piece),
+    DataShard(ShardId, Piece),
     Delete(ShardId),
 }
 
@@ -58,7 +58,7 @@ impl Replay {
             for step in steps.into_iter().flatten() {
                 match step {
                     MergeStep::Home(piece) => home.apply_piece(piece),
-                    MergeStep::Other(shard, piece) => others
+                    MergeStep::DataShard(shard, piece) => others
                         .entry(shard)
                         .or_insert_with(|| Recovery::new(hash_seed))
                         .apply_piece(piece),
@@ -92,7 +92,7 @@ impl Replay {
             Tagged::Records(shard, records)
                 if self.layout.is_some_and(|it| usize::from(shard.0) < it.shards()) =>
             {
-                MergeStep::Other(shard, decode(Some(shard), records)?)
+                MergeStep::DataShard(shard, decode(Some(shard), records)?)
             }
             Tagged::Records(shard, _) => {
                 self.has_unknown_shard = true;

@@ -18,7 +18,7 @@ const CELL_BYTES_EXTRA: u64 = 24;
 
 /// A replica updates the node's total only when its own size has changed by this much, so that small writes need not
 /// touch a counter that all replicas use.
-const PUBLISHED_STEP_BYTES: u64 = 16 << 10;
+const PUBLISHED_CHANGE_BYTES_MIN: u64 = 16 << 10;
 
 /// The estimated size of the next snapshot, and of the files that it would replace.
 #[derive(Debug)]
@@ -126,13 +126,13 @@ impl Replica {
         let Some(durable) = &self.durable else { return };
         // In a partitioned cluster, a replica that this node has deleted is left out of the snapshot.
         let is_deleted = data.placed.as_ref().is_some_and(|it| it.is_deleted());
-        let new = if is_deleted { 0 } else { live_bytes(&data.shard) };
-        let old = self.snapshot_bytes.load(Relaxed);
-        let has_emptied_or_filled = (new == 0) != (old == 0);
-        if new.abs_diff(old) >= PUBLISHED_STEP_BYTES || has_emptied_or_filled {
-            self.snapshot_bytes.store(new, Relaxed);
+        let new_bytes = if is_deleted { 0 } else { live_bytes(&data.shard) };
+        let old_bytes = self.snapshot_bytes.load(Relaxed);
+        let has_emptied_or_filled = (new_bytes == 0) != (old_bytes == 0);
+        if new_bytes.abs_diff(old_bytes) >= PUBLISHED_CHANGE_BYTES_MIN || has_emptied_or_filled {
+            self.snapshot_bytes.store(new_bytes, Relaxed);
             // Wrapping arithmetic also subtracts a decrease.
-            durable.sizes.live.fetch_add(new.wrapping_sub(old), Relaxed);
+            durable.sizes.live.fetch_add(new_bytes.wrapping_sub(old_bytes), Relaxed);
             durable.journal.directory().reserve(durable.sizes.live());
         }
     }
