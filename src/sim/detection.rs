@@ -290,7 +290,8 @@ impl Detection {
         let status = |node: usize| {
             self.members.get(node).map(|member| (member.is_alive, member.paused_inputs.is_none()))
         };
-        let (Some((a_is_alive, a_runs)), Some((b_is_alive, b_runs))) = (status(a), status(b))
+        let (Some((a_is_alive, a_is_running)), Some((b_is_alive, b_is_running))) =
+            (status(a), status(b))
         else {
             return;
         };
@@ -298,7 +299,7 @@ impl Detection {
             return;
         }
         let is_reachable = !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a));
-        if !(a_runs && b_runs && is_reachable) {
+        if !(a_is_running && b_is_running && is_reachable) {
             return self.schedule(REDIAL_AFTER, Scheduled::Connect(a, b));
         }
         self.last_link_number += 1;

@@ -301,8 +301,9 @@ impl GuaranteeChecker {
             return Err(format!("n{} granted a lock that another client holds", node + 1));
         }
         self.grants.push(Grant { epoch, requested_at: sent_at, granted_at: now });
-        let holders = lock_replicas(world).filter(|it| it.store().stamp(dot).is_some());
-        let deadline = holders.filter_map(|it| it.store().reader().deadline(LOCK.as_bytes())).max();
+        let replicas_with_lock = lock_replicas(world).filter(|it| it.store().stamp(dot).is_some());
+        let deadline =
+            replicas_with_lock.filter_map(|it| it.store().reader().deadline(LOCK.as_bytes())).max();
         let deadline_min = world.setup.true_wall(sent_at + ttl);
         match deadline.filter(|deadline| *deadline < deadline_min) {
             Some(deadline) => {

@@ -65,7 +65,7 @@ pub enum Happening {
 
 /// Any simulation event. [`Happening`] is the subset in the public API.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "nearly all incidents are of the large variant")]
+#[allow(clippy::large_enum_variant, reason = "nearly all events are of the large variant")]
 pub(super) enum SimEvent {
     /// An event that the public API can express.
     Plain(Happening),

@@ -96,8 +96,8 @@ pub(super) struct Payload {
 }
 
 impl Payload {
-    pub(super) fn new(envelope: Envelope, frame: Bytes, encode: bool) -> Self {
-        Self { envelope, bytes: frame.len(), frame: encode.then_some(frame) }
+    pub(super) fn new(envelope: Envelope, frame: Bytes, receivers_decode: bool) -> Self {
+        Self { envelope, bytes: frame.len(), frame: receivers_decode.then_some(frame) }
     }
 
     /// Returns the message as a receiver gets it: decoded from the frame if there is one, or else cloned.

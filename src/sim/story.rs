@@ -249,11 +249,11 @@ impl Story {
                 let resyncing = if handshake.filling { ", resyncing" } else { "" };
                 // `you` has the sender's decision on whether it accepts the receiver's data, and `entry` is the
                 // sender's own roster entry.
-                let you = handshake.you.map(|(_, member_state)| member_state);
+                let receiver_clearance = handshake.you.map(|(_, clearance)| clearance);
                 let asks = if handshake.asks { ", asking for one" } else { "" };
                 let entry = handshake.entry.as_ref().map(|entry| self.format_stamp(entry.stamp));
                 format!(
-                    "handshake {} of incarnation {} at {}{resyncing}, entry {entry:?}: you are {you:?}{asks}",
+                    "handshake {} of incarnation {} at {}{resyncing}, entry {entry:?}: you are {receiver_clearance:?}{asks}",
                     handshake.number, handshake.incarnation, handshake.lamport.0
                 )
             }

@@ -200,13 +200,13 @@ impl Trial<'_, StrongChecker> {
         if self.wait_for(timeout, CONVERGENCE_POLL_INTERVAL, |it| it.world.has_collected())? {
             return Ok(());
         }
-        let describe_left = |(node, shard): (usize, &Shard)| {
+        let describe_remaining = |(node, shard): (usize, &Shard)| {
             let (expiring, deleted) =
                 (shard.store().keys_with_deadline(), shard.store().tombstones());
             format!("n{}: {expiring} keys with deadlines, {deleted} tombstones", node + 1)
         };
-        let left: Vec<_> = self.world.shards().map(describe_left).collect();
-        Err(self.fault(None, "forgets", left.join("; ")))
+        let remaining: Vec<_> = self.world.shards().map(describe_remaining).collect();
+        Err(self.fault(None, "forgets", remaining.join("; ")))
     }
 
     /// Whether all nodes are up, agree on the mode and have the same data, and no client waits.
@@ -295,12 +295,12 @@ impl Trial<'_, StrongChecker> {
                 && write.written.is_some_and(|(stamp, _)| !stamp.epoch.is_strong())
                 && (writer != read.operation.client || shard.state().level().get() <= LEVEL_23)
         };
-        let must_be_visible = |write: &Record| {
+        let is_visible_in_strong_mode = |write: &Record| {
             acknowledged_at(write) < Some(sent_at)
                 && !may_be_late(write)
                 && !orphans.explains_absence_of(write)
         };
-        let node_has_write = |write: &Record| {
+        let is_visible_in_eventual_mode = |write: &Record| {
             !orphans.explains_absence_of(write)
                 && write
                     .written
@@ -309,9 +309,11 @@ impl Trial<'_, StrongChecker> {
         let is_strong_epoch = status.epoch % 2 == 1;
         match status.posture {
             // The node serves from its own copy, as in eventual mode.
-            Posture::Direct => !is_immediate || is_valid_value(writes, value_read, node_has_write),
+            Posture::Direct => {
+                !is_immediate || is_valid_value(writes, value_read, is_visible_in_eventual_mode)
+            }
             _ if is_strong_epoch && is_in_newest_epoch => {
-                is_valid_value(writes, value_read, must_be_visible)
+                is_valid_value(writes, value_read, is_visible_in_strong_mode)
             }
             // A switch is under way, so it is not known which mode has served the read.
             _ => true,

@@ -416,7 +416,7 @@ fn a_forwarded_lock_survives_its_voter() {
 #[ignore = "needs the optimised build of tests/run"]
 fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
     for (voters, profile) in [(3, "lan"), (5, "lan"), (3, "wifi")] {
-        let [before, after] = [LEVEL_28, LEVEL_MAX].map(|level| {
+        let [without_check, with_check] = [LEVEL_28, LEVEL_MAX].map(|level| {
             let mut cluster =
                 TimingCluster::with_setup(false, voters, profile, |setup| setup.level = level);
             cluster.refresh_clock_readings();
@@ -435,8 +435,9 @@ fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
         });
         // Divide the median latency, the total latency and the message count by their values at level 28, for a client
         // at the primary, at a backup and at the non-voter.
-        let ratios = [0, 1, 2]
-            .map(|node| [0, 1, 2].map(|figure| after[node][figure] / before[node][figure]));
+        let ratios = [0, 1, 2].map(|node| {
+            [0, 1, 2].map(|figure| with_check[node][figure] / without_check[node][figure])
+        });
         for (node, [median, total, messages]) in ratios.into_iter().enumerate() {
             // Among 5 voters, a backup that proposes needs an extra reading from another backup, and so more messages.
             // The non-voter's requests get the same higher limit.

@@ -462,9 +462,9 @@ impl World {
         let mut context = HostContext { now, plan, setup, host, disk, effects };
         input(&mut context);
         context.run_deferred();
-        let gap = setup.layout.map_or(Duration::ZERO, |_| WAKE_INTERVAL_MIN);
+        let wake_delay_min = setup.layout.map_or(Duration::ZERO, |_| WAKE_INTERVAL_MIN);
         // The host's times are on its own clock, which is `lag` behind the world's.
-        let wake = host.wake_at().map(|at| at.max(now + gap) + lag);
+        let wake = host.wake_at().map(|at| at.max(now + wake_delay_min) + lag);
         let incarnation = *start_count;
         for (after, frames) in self.effects.syncs.drain(..) {
             self.schedule.push(

@@ -43,7 +43,7 @@ struct TrackedCell {
 struct CellHistory {
     cells: BTreeMap<TrackedCellId, TrackedCell>,
     /// The cells of each node.
-    held: BTreeMap<usize, HeldCells>,
+    by_node: BTreeMap<usize, NodeCells>,
     /// Whether a tombstone of the key has been collected, after which the key is no longer checked.
     has_collected: bool,
     /// The values that a concurrent write has replaced. The flag says that the value was a late write: the node that
@@ -55,7 +55,7 @@ struct CellHistory {
 
 /// The cells of one key at one node.
 #[derive(Default)]
-struct HeldCells {
+struct NodeCells {
     /// The cells after the node's last step.
     current: BTreeSet<TrackedCellId>,
     /// All cells that the node has held since its start.
@@ -82,7 +82,7 @@ impl CellHistory {
     /// Returns the node's current cells of `key`, and starts to track the new ones. A cell appears first at the node
     /// that writes it, so that node's state tells what the writer had seen.
     fn observe(&mut self, node: usize, shard: &Shard, key: &str) -> BTreeSet<TrackedCellId> {
-        let ever_held = &mut self.held.entry(node).or_default().ever;
+        let ever_held = &mut self.by_node.entry(node).or_default().ever;
         let mut current = BTreeSet::new();
         for (stamp, dot, cell) in shard.store().cells_of(key.as_bytes()) {
             let id = (stamp, cell.field);
@@ -130,12 +130,12 @@ impl ConflictObserver {
             let Some((.., shard)) =
                 replicas.find(|(owner, id, _)| (*owner, *id) == (node, shard_id))
             else {
-                history.held.remove(&node);
+                history.by_node.remove(&node);
                 continue;
             };
             let current = history.observe(node, shard, key);
-            let before = std::mem::replace(
-                &mut history.held.entry(node).or_default().current,
+            let previous = std::mem::replace(
+                &mut history.by_node.entry(node).or_default().current,
                 current.clone(),
             );
             if history.has_collected {
@@ -153,8 +153,9 @@ impl ConflictObserver {
             }
             // A value that has disappeared needs a record, unless the node has received a causally later write that
             // overwrites it.
-            for gone in
-                before.difference(&current).filter(|it| history.cells[it].content.value().is_some())
+            for gone in previous
+                .difference(&current)
+                .filter(|it| history.cells[it].content.value().is_some())
             {
                 let is_successor = |(id, cell): (&TrackedCellId, &TrackedCell)| {
                     overwrites(id, gone)
@@ -200,7 +201,10 @@ fn run(seed: u64) -> (usize, usize) {
             30..33 => lan.move_to(&[laptop], HOME + rng.u8(..2)),
             33 | 34 => lan.move_to(&[laptop], OFFICE),
             35 => {
-                lan.conflict_observer.keys.values_mut().for_each(|it| drop(it.held.remove(&node)));
+                lan.conflict_observer
+                    .keys
+                    .values_mut()
+                    .for_each(|it| drop(it.by_node.remove(&node)));
                 lan.restart(node);
             }
             36 | 37 => lan.advance(SECOND * rng.u32(..4)),
@@ -258,5 +262,5 @@ fn a_late_value_overwritten_through_the_log_is_no_conflict() {
     lan.rejoin_and_check();
     let history = &lan.conflict_observer.keys["k"];
     // The second laptop has held both values, and no node has recorded either as lost.
-    assert_eq!((history.held[&laptops[1]].ever.len(), history.recorded.len()), (2, 0));
+    assert_eq!((history.by_node[&laptops[1]].ever.len(), history.recorded.len()), (2, 0));
 }

@@ -25,7 +25,8 @@ use crate::protocol::time::WallTime;
 
 /// The stamp with which the model runs a request that wrote nothing, and so has no stamp of its own. It is above all
 /// real stamps.
-const LAST_STAMP: Stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
+const HIGHEST_STAMP: Stamp =
+    Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
 
 /// The writes to one key. A write is identified by its index in `writes`.
 #[derive(Default)]
@@ -35,7 +36,7 @@ pub(super) struct KeyHistory {
     /// concurrent pushes.
     pub(super) ranks: Ranks,
     /// The writes that every later request in strong mode must see.
-    committed: BTreeSet<usize>,
+    required_in_strong_mode: BTreeSet<usize>,
     /// Whether a replica forgot a delete, an expiry or a count before it received a write that had to merge with it.
     pub(super) has_forgotten_state: bool,
     /// The stamps of the key's orphans at any replica. The oracle adds one only if `justifies_orphan` is true.
@@ -187,9 +188,9 @@ impl KeyHistory {
             ));
         }
         if view.is_strong {
-            self.committed.extend(&view.seen);
+            self.required_in_strong_mode.extend(&view.seen);
         }
-        self.committed.extend((view.is_strong || is_never_late).then_some(index));
+        self.required_in_strong_mode.extend((view.is_strong || is_never_late).then_some(index));
         self.writes[index].replies = Some(replies);
         Ok(())
     }
@@ -209,7 +210,7 @@ impl KeyHistory {
         let check = |view: &View| {
             let seen = self.required_writes(call, view);
             let (predicted, effects) =
-                self.model_request(&seen, LAST_STAMP, call.wall).run(&call.actions);
+                self.model_request(&seen, HIGHEST_STAMP, call.wall).run(&call.actions);
             match (predicted == replies, effects.is_empty()) {
                 (true, true) => Ok(()),
                 (true, false) => Err("the model has a write".to_owned()),
@@ -226,7 +227,7 @@ impl KeyHistory {
         // strong requests must then see it too.
         let is_certain =
             |index: &&usize| matching.iter().all(|it| it.is_strong && it.seen.contains(index));
-        self.committed.extend(first.seen.iter().filter(is_certain));
+        self.required_in_strong_mode.extend(first.seen.iter().filter(is_certain));
         Ok(())
     }
 
@@ -242,7 +243,7 @@ impl KeyHistory {
             return bounds::check(self, shown, wall);
         }
         seen.extend(self.writes_where(|it| it.replies.is_some()));
-        let request = self.model_request(&seen, LAST_STAMP, wall);
+        let request = self.model_request(&seen, HIGHEST_STAMP, wall);
         let expected = Contents::read("key", |line| {
             let (_, action) = Action::parse(line);
             let (replies, _) = request.run(&[action]);
@@ -269,7 +270,7 @@ impl KeyHistory {
     fn required_writes(&self, call: &Call, view: &View) -> BTreeSet<usize> {
         let mut required = view.seen.clone();
         if view.is_strong && self.is_exact() {
-            required.extend(&self.committed);
+            required.extend(&self.required_in_strong_mode);
             required.extend(self.writes_where(|write| {
                 write.replies.is_some()
                     && write.call.client_node == call.client_node

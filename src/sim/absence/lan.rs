@@ -459,11 +459,11 @@ impl Lan {
             };
             // A node with a changed flag already reports strong mode while it waits for the switch. So also check that
             // no node in the office still delays requests (`Posture::Held`).
-            let is_held = by_flag
+            let delays_requests = by_flag
                 && self.world.shards().any(|(node, shard)| {
                     self.places[node] == OFFICE && shard.posture() == Posture::Held
                 });
-            if self.world.settled_mode(0) == Some(to) && !is_held {
+            if self.world.settled_mode(0) == Some(to) && !delays_requests {
                 self.result.switches += 1;
                 return true;
             }
@@ -618,10 +618,10 @@ impl Lan {
         }
         // Keep node 0's cluster, and restart the other side's nodes with empty disks.
         let kept_id = self.world.shard(0).and_then(cluster_id);
-        let given_up = self.world.shards().filter(|(_, it)| cluster_id(it) != kept_id);
-        let given_up = Vec::from_iter(given_up.map(|(node, _)| node));
+        let nodes_to_wipe = self.world.shards().filter(|(_, it)| cluster_id(it) != kept_id);
+        let nodes_to_wipe = Vec::from_iter(nodes_to_wipe.map(|(node, _)| node));
         for act in [Act::End, Act::Wipe, Act::Restart] {
-            given_up.iter().for_each(|node| self.world.perform(Happening::Act(act(*node))));
+            nodes_to_wipe.iter().for_each(|node| self.world.perform(Happening::Act(act(*node))));
         }
         self.advance_unobserved(LONG_WAIT);
         let mut diagnoses = self.world.shards().map(|(_, it)| diagnose(&self.world, it));
@@ -651,8 +651,8 @@ impl Lan {
         if let Err((key, what)) = self.losses.check(&self.world) {
             self.oracle.fail_with_loss(&self.world, &key, &what);
         }
-        let suspicious = self.world.replicas().find(|(.., it)| it.counters().quarantined > 0);
-        if let Some((node, ..)) = suspicious {
+        let with_quarantine = self.world.replicas().find(|(.., it)| it.counters().quarantined > 0);
+        if let Some((node, ..)) = with_quarantine {
             self.fail(&format!("node {node} has quarantined a peer"));
         }
     }

@@ -35,7 +35,7 @@ pub(super) struct Losses {
     /// All requests, in the order in which they were sent. Requests on one key do not overlap.
     requests: BTreeMap<Token, Request>,
     /// The node that writes, or once wrote, under each origin.
-    writers: BTreeMap<Origin, usize>,
+    node_of_origin: BTreeMap<Origin, usize>,
     /// The keys on which a node has reported a conflict.
     pub(super) conflicted_keys: BTreeSet<String>,
     /// Whether a replica may have forgotten a delete or an expiry. Set when one collects tombstones or purges keys, if
@@ -113,7 +113,7 @@ impl Losses {
         }
         let origin =
             written.filter(|(stamp, _)| !stamp.epoch.is_strong()).map(|(stamp, _)| stamp.origin);
-        let writer = origin.and_then(|it| self.writers.get(&it).copied());
+        let writer = origin.and_then(|it| self.node_of_origin.get(&it).copied());
         let journal_position = writer.map(|node| (node, world.nodes[node].disk.end()));
         *reply = Some(Reply { answers, journal_position, may_be_lost: false });
     }
@@ -121,7 +121,7 @@ impl Losses {
     /// Records the origins under which a node writes now. A node can take new origins while it runs.
     pub(super) fn observe_origins(&mut self, world: &World, node: usize) {
         let replicas = world.replicas().filter(|(owner, ..)| *owner == node);
-        self.writers.extend(replicas.map(|(.., shard)| (shard.config().origin, node)));
+        self.node_of_origin.extend(replicas.map(|(.., shard)| (shard.config().origin, node)));
     }
 
     /// Call this before a node with `Durability::Interval` crashes. Marks its eventual-mode writes that are not synced
@@ -157,10 +157,10 @@ impl Losses {
             }
         }
         self.keys_compared = 0;
-        for (key, values) in &redis.0 {
+        for (key, possible_values) in &redis.0 {
             let must_match = !exempt.contains(key) && !self.has_pending_request(key);
             self.keys_compared += usize::from(must_match);
-            self.check_key(world, key, must_match.then_some(values))
+            self.check_key(world, key, must_match.then_some(possible_values))
                 .map_err(|it| (key.clone(), it))?;
         }
         Ok(())
@@ -173,7 +173,7 @@ impl Losses {
         &self,
         world: &World,
         key: &str,
-        values: Option<&BTreeSet<Value>>,
+        possible_values: Option<&BTreeSet<Value>>,
     ) -> Result<(), String> {
         let now = wall_at(world.now()).0;
         let (_, margin) = EXPIRY_MARGINS_MS;
@@ -205,7 +205,8 @@ impl Losses {
             })
         };
         // The result is `None` if any possible value matches, that is, has no difference.
-        let differences: Option<Vec<_>> = values.into_iter().flatten().map(difference).collect();
+        let differences: Option<Vec<_>> =
+            possible_values.into_iter().flatten().map(difference).collect();
         match differences.and_then(|all| all.into_iter().next()) {
             Some(what) => Err(format!("no conflict and no orphan, but {what}")),
             None => Ok(()),

@@ -91,7 +91,7 @@ impl Request<'_> {
         for action in actions {
             let mut value = Value::merge(self.seen.iter().copied().chain(&effects).collect());
             let mut changes = Vec::new();
-            let creates =
+            let may_create_key =
                 matches!(action, Action::Increment(_) | Action::Put(..) | Action::Push(..));
             match value.expiry() {
                 Some(deadline) if deadline <= self.wall => {
@@ -105,14 +105,14 @@ impl Request<'_> {
                         .fold(deadline, WallTime::max);
                     (value, expired_until) = (Value::default(), self.wall.max(expiry));
                     changes.extend(
-                        (creates || *action == Action::DeleteExpired)
+                        (may_create_key || *action == Action::DeleteExpired)
                             .then_some(Change::Recreate(expiry)),
                     );
                 }
                 // Concurrent removals have emptied the key but left its TTL. A new key must not inherit that TTL.
                 Some(_) if value.visible_type().is_none() => {
                     value = Value::default();
-                    changes.extend(creates.then_some(Change::Assign(Part::Expiry, None)));
+                    changes.extend(may_create_key.then_some(Change::Assign(Part::Expiry, None)));
                 }
                 _ => {}
             }
@@ -181,13 +181,13 @@ impl Request<'_> {
             Action::Push(side, element) => {
                 changes.push(Change::Assign(Part::Element(element.clone()), Some(String::new())));
                 let (list, rank) = (value.items(Type::List, self.ranks), self.ranks.get(element));
-                let is_outermost = match side {
+                let is_at_that_end = match side {
                     Side::Left => list.first().is_none_or(|it| rank < self.ranks.get(it)),
                     Side::Right => list.last().is_none_or(|it| rank > self.ranks.get(it)),
                 };
                 // If the cluster has put the element anywhere else, predict a reply that no real one equals. The check
                 // then fails, and shows this text.
-                let remark = if is_outermost { "" } else { ", with the element at that end" };
+                let remark = if is_at_that_end { "" } else { ", with the element at that end" };
                 format!("{}{remark}", list.len() + 1)
             }
             Action::Pop(side) => {

@@ -99,13 +99,13 @@ struct JournaledWrite {
     dots: Vec<Dot>,
     /// For a client's write: all dots that the step journaled after it, whether as cells or as additions to the version
     /// vector.
-    merged_later: VersionVector,
+    dots_merged_later: VersionVector,
     /// For a delete that a join has written: only the dots that the step journaled after it as cells, except
     /// `replaced_dots`. A join journals the peer's whole vector, so `dots_merged_later` may also have dots that the
     /// delete had seen.
     cells_merged_later: VersionVector,
     /// The dots that the write's cells had seen, and so replace.
-    covered: Seen,
+    replaced_dots: Seen,
     /// Whether any of its cells is not a tombstone.
     has_value: bool,
     /// Whether the write found the key expired, and has a cell that replaces the expired contents. It is false if the
@@ -121,7 +121,7 @@ impl JournaledWrite {
     /// Adds one cell of the write. `was_purged` says that the same step purged its key earlier.
     fn add_cell(&mut self, dot: Dot, cell: &CellWrite, was_purged: bool) {
         self.dots.push(dot);
-        self.covered.merge(&cell.seen);
+        self.replaced_dots.merge(&cell.seen);
         let has_expired =
             Role::of(&cell.field) == Role::EndMarker || cell.seen.expired_until() > WallTime(0);
         self.replaces_expired |=
@@ -180,7 +180,10 @@ impl Oracle {
         let (now, (before, after)) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS);
         let is_unsettled = |write: &Write| {
             let is_partial = |(_, shard): (_, &Shard)| {
-                write.dots.windows(2).any(|pair| holds(shard, pair[0]) != holds(shard, pair[1]))
+                write
+                    .dots
+                    .windows(2)
+                    .any(|pair| has_seen(shard, pair[0]) != has_seen(shard, pair[1]))
             };
             write.expiries().any(|deadline| deadline.0 < now + before && now < deadline.0 + after)
                 || replicas(world, key).any(is_partial)
@@ -262,9 +265,9 @@ impl Oracle {
                 }
                 // `Held` adds dots to the version vector.
                 if let Ok(Record::Held(held)) = &record {
-                    new_writes
-                        .values_mut()
-                        .for_each(|write| write.merged_later.merge(&held.without(&merged_dots)));
+                    new_writes.values_mut().for_each(|write| {
+                        write.dots_merged_later.merge(&held.without(&merged_dots))
+                    });
                     merged_dots.merge(held);
                 }
                 // `Lost` is a cell that lost its merge.
@@ -277,13 +280,13 @@ impl Oracle {
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
                     // The cell belongs to a known write. It came from a peer, or a join has journaled one of the
                     // replica's own cells again.
-                    let not_covering =
-                        new_writes.values_mut().filter(|write| !write.covered.contains(dot));
-                    not_covering.for_each(|write| _ = write.cells_merged_later.insert(dot));
+                    let not_replacing =
+                        new_writes.values_mut().filter(|write| !write.replaced_dots.contains(dot));
+                    not_replacing.for_each(|write| _ = write.cells_merged_later.insert(dot));
                     if merged_dots.insert(dot) {
                         new_writes
                             .values_mut()
-                            .for_each(|write| _ = write.merged_later.insert(dot));
+                            .for_each(|write| _ = write.dots_merged_later.insert(dot));
                     }
                     continue;
                 }
@@ -322,7 +325,7 @@ impl Oracle {
             return Ok(());
         };
         let log_origin = shard.ledger().opened.as_ref().map(|it| it.origin);
-        let is_gone = |dot: &Dot| holds(shard, *dot) && shard.store().stamp(*dot).is_none();
+        let is_gone = |dot: &Dot| has_seen(shard, *dot) && shard.store().stamp(*dot).is_none();
         let is_forgotten = |write: &Write| {
             (write.deletes() || write.increments() || write.expiries().next().is_some())
                 && write.dots.iter().any(is_gone)
@@ -335,7 +338,7 @@ impl Oracle {
             // delete had seen. The replica has seen more by now, because the same step went on to merge the peer's
             // data. So leave out the writes whose cells it journaled after the delete, and those with a greater stamp.
             let mut seen = history
-                .writes_held(|dot| holds(shard, dot) && !write.cells_merged_later.contains(dot));
+                .writes_held(|dot| has_seen(shard, dot) && !write.cells_merged_later.contains(dot));
             seen.retain(|index| history.writes[*index].stamp < stamp);
             let line = format!("  write {} at node {node} ends {seen:?}", history.writes.len());
             let (view, wall) = (View { node, is_strong: false, seen }, wall_at(world.now()));
@@ -364,7 +367,7 @@ impl Oracle {
         stamp: Stamp,
         write: JournaledWrite,
     ) -> Result<(), String> {
-        let JournaledWrite { dots, merged_later, replaces_expired, starts_empty, .. } = write;
+        let JournaledWrite { dots, dots_merged_later, replaces_expired, starts_empty, .. } = write;
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
         else {
             return Ok(());
@@ -373,13 +376,14 @@ impl Oracle {
             return Err(format!("node {node} wrote {stamp} without a command"));
         };
         pending.has_written = true;
-        let mut seen = history.writes_held(|dot| holds(shard, dot) && !merged_later.contains(dot));
+        let mut seen =
+            history.writes_held(|dot| has_seen(shard, dot) && !dots_merged_later.contains(dot));
         // `dots_merged_later` may include dots that the node had already seen before this step, so the line above may
         // have left out writes that the writer had seen. Add them back from the node's previous view.
         let previous_view = pending.views.iter().rfind(|it| it.node == node);
-        let is_held =
-            |index: &&usize| history.writes[**index].dots.iter().any(|dot| holds(shard, *dot));
-        seen.extend(previous_view.iter().flat_map(|it| &it.seen).filter(is_held));
+        let is_still_seen =
+            |index: &&usize| history.writes[**index].dots.iter().any(|dot| has_seen(shard, *dot));
+        seen.extend(previous_view.iter().flat_map(|it| &it.seen).filter(is_still_seen));
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
         let mut call = pending.call.clone();
         // A request whose outcome was unknown may run long after it was sent, when its key has expired. So if the write
@@ -619,7 +623,7 @@ pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Content
 ///
 /// Also sets `is_past_backlog` on each missing write for whose writer the replica no longer keeps tombstones.
 fn observe_forgetting(history: &mut KeyHistory, key: &str, shard: &Shard, wall: WallTime) {
-    let seen = history.writes_held(|dot| holds(shard, dot));
+    let seen = history.writes_held(|dot| has_seen(shard, dot));
     for missing_index in (0..history.writes.len()).filter(|index| !seen.contains(index)) {
         let writer = id_of(history.writes[missing_index].view.node);
         // The replica has collected tombstones, and collection no longer waits for the writer.
@@ -657,7 +661,7 @@ fn replicas<'a>(world: &'a World, key: &'a str) -> impl Iterator<Item = (usize, 
 }
 
 /// Whether the replica has seen `dot`, according to its version vector or its latest fold. The cell itself may be gone.
-fn holds(shard: &Shard, dot: Dot) -> bool {
+fn has_seen(shard: &Shard, dot: Dot) -> bool {
     shard.state().context().contains(dot)
 }
 
@@ -665,6 +669,6 @@ fn view_of(node: usize, shard: &Shard, history: &KeyHistory) -> View {
     View {
         node,
         is_strong: shard.state().epoch().is_strong(),
-        seen: history.writes_held(|dot| holds(shard, dot)),
+        seen: history.writes_held(|dot| has_seen(shard, dot)),
     }
 }

@@ -153,14 +153,14 @@ fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> boo
     world.hosts().filter(|(node, _)| is_present(*node)).all(|(_, host)| {
         let status = host.shard(shard).map(|it| it.strong_status());
         let voters = status.iter().filter(|it| it.mode == Mode::Strong).flat_map(|it| &it.voters);
-        let holders = match host.stored().table.placement(shard) {
+        let serving_nodes = match host.stored().table.placement(shard) {
             Some(placement) => placement.serving().collect(),
             None => (0..world.setup.initial_members).map(|node| world.id(node)).collect(),
         };
         let is_strong = status.as_ref().is_some_and(|it| it.mode == Mode::Strong);
         let deciding_voter_sets =
             host.shard(shard).filter(|_| is_strong).map(|it| it.deciding_voters());
-        is_majority_present(holders)
+        is_majority_present(serving_nodes)
             && is_majority_present(voters.map(|it| it.node).collect())
             && deciding_voter_sets.into_iter().flatten().all(is_majority_present)
     })

@@ -87,8 +87,8 @@ pub(crate) fn run(
     if seed % 16 == 9 {
         conditions.level = LEVEL_PREVIOUS;
     }
-    let is_default = seed % 2 == 1;
-    if !is_default {
+    let has_default_settings = seed % 2 == 1;
+    if !has_default_settings {
         conditions = Conditions {
             clock: [Clock::Lamport, Clock::Hybrid][rng.usize(..2)],
             backlog: [None, None, Some(0), Some(0), Some(1_000), Some(4_000)][rng.usize(..6)],
@@ -98,7 +98,7 @@ pub(crate) fn run(
             ..conditions
         };
     }
-    let switches_mode = is_default || rng.u8(..3) == 0;
+    let switches_mode = has_default_settings || rng.u8(..3) == 0;
     if scenario == Scenario::Losses {
         conditions.durability =
             if rng.u8(..4) == 0 { Durability::Always } else { Durability::default() };
@@ -110,8 +110,8 @@ pub(crate) fn run(
         lan: Lan::new(conditions),
         nodes: SERVERS + laptops,
         switches_mode,
-        may_split: !is_default && layout.is_none() && rng.u8(..4) == 0,
-        may_restore: !is_default && layout.is_none(),
+        may_split: !has_default_settings && layout.is_none() && rng.u8(..4) == 0,
+        may_restore: !has_default_settings && layout.is_none(),
         backup: None,
         copied_laptop: None,
         value_counter: 0,
@@ -323,14 +323,14 @@ impl Driver {
         let (key, other) = (name(family), name(&FAMILIES[self.rng.usize(..FAMILIES.len())]));
         for _ in 0..self.draw_command_count() {
             let may_pop = true;
-            let usual = self.draw_command(family, &key, may_pop);
+            let modelled_command = self.draw_command(family, &key, may_pop);
             let set = format!("SET {key} {}000", self.value_counter);
             lines.push(match self.rng.u8(..16) {
                 0 if family.is_replaceable => format!("{set} NX"),
                 1 if family.expires => format!("{set} EX {}", self.rng.u8(8..40)),
                 2 if family.expires => format!("{set} NX EX {}", self.rng.u8(8..40)),
                 3 if family.is_replaceable && key != other => format!("RENAME {key} {other}"),
-                _ => usual,
+                _ => modelled_command,
             });
         }
         let wall = self.lan.wall();
@@ -365,7 +365,7 @@ impl Driver {
     fn draw_command(&mut self, family: &KeyFamily, key: &str, may_pop: bool) -> String {
         self.value_counter += 1;
         let Self { rng, value_counter: value, lan, .. } = self;
-        let name = rng.u8(..3);
+        let item_number = rng.u8(..3);
         let (key_type, side) =
             (family.types[rng.usize(..family.types.len())], ["L", "R"][rng.usize(..2)]);
         match (rng.u8(..20), key_type) {
@@ -378,14 +378,14 @@ impl Driver {
             (9, _) if family.is_replaceable => format!("DEL {key}"),
             (10..13, Type::String) if family.is_replaceable => format!("SET {key} {value}000"),
             (13, Type::String) if family.is_replaceable => format!("SET {key} v{value}"),
-            (10..15, Type::Hash) => format!("HDEL {key} f{name}"),
-            (10..15, Type::Set) => format!("SREM {key} m{name}"),
-            (10..15, Type::Sorted) => format!("ZREM {key} m{name}"),
+            (10..15, Type::Hash) => format!("HDEL {key} f{item_number}"),
+            (10..15, Type::Set) => format!("SREM {key} m{item_number}"),
+            (10..15, Type::Sorted) => format!("ZREM {key} m{item_number}"),
             (10..17, Type::List) if may_pop => format!("{side}POP {key}"),
             (_, Type::String) => format!("INCRBY {key} {}", rng.u8(1..10)),
-            (_, Type::Hash) => format!("HSET {key} f{name} v{value}"),
-            (_, Type::Set) => format!("SADD {key} m{name}"),
-            (_, Type::Sorted) => format!("ZADD {key} {} m{name}", rng.u8(..3)),
+            (_, Type::Hash) => format!("HSET {key} f{item_number} v{value}"),
+            (_, Type::Set) => format!("SADD {key} m{item_number}"),
+            (_, Type::Sorted) => format!("ZADD {key} {} m{item_number}", rng.u8(..3)),
             (_, Type::List) => format!("{side}PUSH {key} v{value}"),
         }
     }

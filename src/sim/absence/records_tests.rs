@@ -137,7 +137,8 @@ fn assert_records_match_lost_writes(layout: Option<Layout>, node_with_higher_sta
     }
     lan.restart(0);
     lan.rejoin_and_check();
-    let (recorded, mut mismatches, mut lost) = (lan.conflict_records_by_key(), Vec::new(), 0);
+    let (recorded, mut mismatches, mut lost_writes) =
+        (lan.conflict_records_by_key(), Vec::new(), 0);
     for (number, ((before, _), sides)) in cases.iter().zip(&written).enumerate() {
         let read = lan.read(1, &key(number));
         let name = |it: &str| it.split(' ').next().unwrap().to_lowercase();
@@ -149,13 +150,17 @@ fn assert_records_match_lost_writes(layout: Option<Layout>, node_with_higher_sta
                 .collect(),
             _ => Vec::new(),
         };
-        lost += expected.len();
+        lost_writes += expected.len();
         let found = recorded.get(&key(number)).cloned().unwrap_or_default();
         if found != expected {
             mismatches.push(format!("{before}: {sides:?} reads {read:?}, and lists {found:?}"));
         }
     }
-    assert!(mismatches.is_empty() && lost > 200, "{lost} lost\n{}", mismatches.join("\n"));
+    assert!(
+        mismatches.is_empty() && lost_writes > 200,
+        "{lost_writes} lost\n{}",
+        mismatches.join("\n")
+    );
 }
 
 #[test]

@@ -41,11 +41,11 @@ impl DurabilityChecker {
     pub(super) fn on_crash(&mut self, world: &World, oracle: &Oracle) {
         let nodes = 0..world.plan().nodes;
         // A stopped node still holds data only if it has a disk.
-        let holders: Vec<_> =
+        let nodes_with_data: Vec<_> =
             nodes.filter(|node| world.has_disks() || world.shard(*node).is_some()).collect();
-        let stamps_min_before = std::mem::take(&mut self.stamps_min);
-        for (key, stamp_min) in &stamps_min_before {
-            let shown = holders.iter().filter_map(|node| oracle.shown(*node, *key));
+        let minimums_before_crash = std::mem::take(&mut self.stamps_min);
+        for (key, stamp_min) in &minimums_before_crash {
+            let shown = nodes_with_data.iter().filter_map(|node| oracle.shown(*node, *key));
             if let Some(surviving) = shown.map(|(write, _)| write.stamp).max() {
                 self.stamps_min.insert(*key, surviving);
             }

@@ -52,7 +52,7 @@ pub(super) struct OracleCell {
 #[derive(Clone, Debug, Default)]
 struct NodeModel {
     /// For each key's number, the number of the greatest write that reached the node.
-    visible: BTreeMap<usize, usize>,
+    shown_writes: BTreeMap<usize, usize>,
     /// For each key, the writes that the node has merged, with their causal pasts.
     seen_writes: BTreeMap<usize, WriteBitSet>,
     /// Whether the node has joined a full copy. Its version vector then includes its peer's dots, although it has not
@@ -86,7 +86,7 @@ pub(super) struct Oracle {
     checkpoints: Vec<Vec<(usize, NodeModel)>>,
     /// Whether any node has received part of a full copy, or joined one. From then on a write may survive a delete that
     /// had not seen it (see `may_have_survivor`).
-    has_joined: bool,
+    has_any_join_begun: bool,
     /// The writes, by key and stamp, that a node may have skipped in a join: afterwards its version vector included the
     /// write's dot, but it showed another write or none.
     lost_in_join: BTreeSet<(usize, Stamp)>,
@@ -159,7 +159,7 @@ impl Oracle {
 
     /// The write that a node should show for a key, and its cell.
     pub(super) fn shown(&self, node: usize, key: usize) -> Option<(&OracleWrite, &OracleCell)> {
-        let write = &self.writes[*self.models[node].visible.get(&key)?];
+        let write = &self.writes[*self.models[node].shown_writes.get(&key)?];
         write.cell(key).map(|cell| (write, cell))
     }
 
@@ -191,7 +191,9 @@ impl Oracle {
         // node has collected it.
         let is_gone = |dot| {
             shard.horizon().contains(dot)
-                || self.has_joined && self.collected.contains(&dot) && shard.vector().contains(dot)
+                || self.has_any_join_begun
+                    && self.collected.contains(&dot)
+                    && shard.vector().contains(dot)
         };
         self.deletions(key).any(|(deleted_at, cell)| deleted_at >= stamp && is_gone(cell.dot))
     }
@@ -265,18 +267,18 @@ impl Oracle {
     pub(super) fn on_copied_cell(
         &mut self,
         node: usize,
-        number: usize,
+        write_number: usize,
         key: usize,
         is_merged: bool,
     ) -> Option<Conflict> {
-        self.has_joined = true;
-        if is_merged { self.deliver(node, number, key, is_merged) } else { None }
+        self.has_any_join_begun = true;
+        if is_merged { self.deliver(node, write_number, key, is_merged) } else { None }
     }
 
     /// Resets a node's model to its actual contents after a join, whose result the oracle does not predict. The
     /// checkers `vector` and `resurrection` then check those contents.
     pub(super) fn on_join(&mut self, node: usize, shard: &Shard) {
-        (self.has_joined, self.models[node].has_joined) = (true, true);
+        (self.has_any_join_begun, self.models[node].has_joined) = (true, true);
         (0..self.keys.len()).for_each(|key| self.adopt_actual_version(node, shard, key));
         for write in &self.writes {
             for cell in write.cells.iter().filter(|it| shard.vector().contains(it.dot)) {
@@ -305,12 +307,12 @@ impl Oracle {
     /// Stamps then no longer determine the visible value, and only the checkers `resurrection`, `acknowledged` and
     /// `same` check the key.
     pub(super) fn may_have_survivor(&self, key: &Key) -> bool {
-        self.has_joined && self.was_collected(key)
+        self.has_any_join_begun && self.was_collected(key)
     }
 
     /// Sets a node's model of `key` to the version that the node really shows.
     fn adopt_actual_version(&mut self, node: usize, shard: &Shard, key: usize) {
-        self.models[node].visible.remove(&key);
+        self.models[node].shown_writes.remove(&key);
         let shown = shard.reader().stamp(&self.keys[key]);
         if let Some(number) = shown.and_then(|(stamp, _)| self.by_stamp(stamp)) {
             let is_merged = true;
@@ -422,17 +424,18 @@ impl Oracle {
     pub(super) fn deliver(
         &mut self,
         node: usize,
-        number: usize,
+        write_number: usize,
         key: usize,
         is_merged: bool,
     ) -> Option<Conflict> {
-        let conflict = if is_merged { self.predict_conflict(node, number, key) } else { None };
-        let new = &self.writes[number];
+        let conflict =
+            if is_merged { self.predict_conflict(node, write_number, key) } else { None };
+        let new = &self.writes[write_number];
         let cell = new.cell(key)?;
         let model = &mut self.models[node];
-        let visible = model.visible.entry(key).or_insert(number);
-        if self.writes[*visible].stamp < new.stamp {
-            *visible = number;
+        let shown_number = model.shown_writes.entry(key).or_insert(write_number);
+        if self.writes[*shown_number].stamp < new.stamp {
+            *shown_number = write_number;
         }
         if is_merged {
             let seen_writes = model.seen_writes.entry(key).or_default();
@@ -443,8 +446,8 @@ impl Oracle {
     }
 
     /// Returns the conflict between a write and the one that the node shows for `key`, if the two are concurrent.
-    fn predict_conflict(&self, node: usize, number: usize, key: usize) -> Option<Conflict> {
-        let new = &self.writes[number];
+    fn predict_conflict(&self, node: usize, write_number: usize, key: usize) -> Option<Conflict> {
+        let new = &self.writes[write_number];
         let (old, old_cell) = self.shown(node, key)?;
         let new_cell = new.cell(key)?;
         let had_seen =

@@ -21,11 +21,11 @@ pub(super) fn check(
     for &key in keys {
         // The flag is `true` for a value, and `false` for a tombstone.
         let Some((stamp, true)) = reader.stamp(oracle.key(key)) else { continue };
-        let Some(number) = oracle.by_stamp(stamp) else { continue };
-        let Some(shown) = oracle.write(number).cell(key) else { continue };
+        let Some(write_number) = oracle.by_stamp(stamp) else { continue };
+        let Some(visible_cell) = oracle.write(write_number).cell(key) else { continue };
         for (deleted_at, deletion) in oracle.deletions(key) {
             if deleted_at > stamp
-                && deletion.had_seen(shown)
+                && deletion.had_seen(visible_cell)
                 && shard.vector().contains(deletion.dot)
             {
                 let key = oracle.key(key);

@@ -129,7 +129,7 @@ impl<'a> Search<'a> {
     /// Pushes the successors of `attempt`. The likeliest goes last, so that it is tried first.
     fn push_successors(&self, attempt: &Attempt, stack: &mut Vec<Attempt>) {
         let candidates = self.candidates(attempt);
-        let mut matching = Vec::new();
+        let mut valid_writes = Vec::new();
         for index in &candidates {
             let operation = self.answered[*index];
             let (value, answer) = model::apply(&attempt.value, &operation.action);
@@ -143,7 +143,7 @@ impl<'a> Search<'a> {
             };
             // Rule 2: the value of an unknown operation must not be overwritten at once.
             if !(attempt.ends_with_unknown && matches!(operation.action, Action::Write(_))) {
-                matching.push((*index, value));
+                valid_writes.push((*index, value));
             }
         }
         // An unknown operation may come next unless a candidate was answered before it was sent. The next of each group
@@ -171,11 +171,11 @@ impl<'a> Search<'a> {
             }
         }
         // Try the earliest answer first, because that is usually the real order.
-        matching.sort_by_key(|(index, _)| {
+        valid_writes.sort_by_key(|(index, _)| {
             std::cmp::Reverse(self.answered[*index].latest_effect_time())
         });
         stack.extend(
-            matching.into_iter().map(|(index, value)| attempt.with_placed(index, Some(value))),
+            valid_writes.into_iter().map(|(index, value)| attempt.with_placed(index, Some(value))),
         );
     }
 

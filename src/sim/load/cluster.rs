@@ -42,7 +42,7 @@ pub(super) const SMALL_BYTES: usize = 20;
 /// each. In a partitioned cluster, convergence includes the moves of replicas.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 const SWITCH_TIME_MAX: Duration = Duration::from_secs(10);
-const REST_TIME_MAX: Duration = Duration::from_secs(30);
+const CONVERGENCE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A log may grow for a while after the clients have stopped, because timers add voters and restore the preferred
 /// primary. `settle` waits at most this many seconds for that to end.
@@ -58,7 +58,7 @@ const NORMAL_ROUND_TRIPS_MAX: u32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a partitioned cluster is asked for a switch again. There the request is a compare-and-set of the placement
 /// table, which may fail.
-const EDIT_INTERVAL: Duration = Duration::from_secs(2);
+const SWITCH_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The disks are fast, so that the links set the pace.
 const SYNC_TIME_MAX: Duration = Duration::from_micros(500);
@@ -172,7 +172,7 @@ impl Cluster {
     /// Waits for the nodes to connect and converge, and switches them to `mode`.
     pub fn form(&mut self, mode: Mode) -> Result<(), Fault> {
         self.pass(RECOVERY_TIME)?;
-        self.await_rest()?;
+        self.await_convergence()?;
         self.switch(mode)?;
         self.settle().map(drop)
     }
@@ -364,7 +364,7 @@ impl Cluster {
         let mut next_request_at = Some(self.now());
         self.wait(SWITCH_TIME_MAX, |cluster| {
             if next_request_at.is_some_and(|at| at <= cluster.now()) {
-                next_request_at = layout.map(|_| cluster.now() + EDIT_INTERVAL);
+                next_request_at = layout.map(|_| cluster.now() + SWITCH_RETRY_INTERVAL);
                 cluster.step(present[0], |world| world.request_switch(present[0], &order))?;
             }
             Ok((!has_switched(cluster)).then(|| format!("the switch to {to} has not finished")))
@@ -412,7 +412,7 @@ impl Cluster {
     pub fn settle(&mut self) -> Result<Vec<usize>, Fault> {
         self.clients.clear();
         (0..self.owed.len()).for_each(|node| self.world.network.set_delay(node, Duration::ZERO));
-        self.await_rest()?;
+        self.await_convergence()?;
         self.trace_step(format!("at rest after {} bytes", self.meter.bytes_sent));
         self.pass(RECOVERY_TIME)?;
         let received = self.meter.received.clone();
@@ -477,8 +477,8 @@ impl Cluster {
     }
 
     /// Waits until all links are up and have nothing queued, no client waits, and the replicas have converged.
-    fn await_rest(&mut self) -> Result<(), Fault> {
-        self.wait(REST_TIME_MAX, |cluster| {
+    fn await_convergence(&mut self) -> Result<(), Fault> {
+        self.wait(CONVERGENCE_TIME_MAX, |cluster| {
             let (network, nodes) = (&cluster.world.network, cluster.owed.len());
             let is_linked =
                 (0..nodes).all(|one| (0..one).all(|other| network.is_connected(one, other)));
@@ -495,10 +495,10 @@ impl Cluster {
     fn wait(
         &mut self,
         time_max: Duration,
-        mut blocker: impl FnMut(&mut Self) -> Result<Option<String>, Fault>,
+        mut reason_to_wait: impl FnMut(&mut Self) -> Result<Option<String>, Fault>,
     ) -> Result<(), Fault> {
         let (begin, time_max) = (self.now(), time_max + self.meter.allowance());
-        while let Some(what) = blocker(self)? {
+        while let Some(what) = reason_to_wait(self)? {
             if self.now().since(begin) > time_max {
                 return Err(self.fault(&format!("after {time_max:.1?}, {what}")));
             }

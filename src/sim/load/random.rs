@@ -82,7 +82,7 @@ struct Script {
     picture_bytes: usize,
     /// Whether the run may include `outage_in_stream`. Below wire level 26 it may not: a voter that returns from the
     /// outage skips log slots, and at those levels loses the replies to its clients' requests in them.
-    may_stream: bool,
+    allows_stream_outage: bool,
     /// Whether the run ends with `fail_forwarder`.
     loses_forwarder: bool,
     /// Whether a random node's links get extra delay in each episode.
@@ -102,9 +102,12 @@ impl Scenario {
         // Drawn even if it is not used, so that a replay with `--nodes` is the same run.
         let drawn = [3, 4, 5, 5][rng.usize(..4)];
         let (nodes, level) = (nodes.unwrap_or(drawn).max(3), recent_level(seed));
-        let has_ports = seed % 4 == 1;
-        let links =
-            if has_ports { draw_ports(&mut rng, nodes) } else { draw_links(&mut rng, nodes) };
+        let limits_uplinks = seed % 4 == 1;
+        let links = if limits_uplinks {
+            draw_uplinks(&mut rng, nodes)
+        } else {
+            draw_links(&mut rng, nodes)
+        };
         let mut conditions = Conditions::new(nodes, links.profile());
         (conditions.name, conditions.seed, conditions.level) = (self.name, seed, level);
         let voters = if nodes >= 5 && rng.bool() { 5 } else { 3 };
@@ -118,7 +121,7 @@ impl Scenario {
             nodes,
             mode: if rng.u8(..4) == 0 { Mode::Eventual } else { Mode::Strong },
             picture_bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
-            may_stream: level >= LEVEL_26,
+            allows_stream_outage: level >= LEVEL_26,
             loses_forwarder: seed % 2 == 1,
             varies_delays: seed % 5 == 4,
             rng,
@@ -141,9 +144,9 @@ fn draw_links(rng: &mut fastrand::Rng, nodes: usize) -> Links {
 }
 
 /// Draws a network that limits each node's uplink. One node's rate is drawn separately.
-fn draw_ports(rng: &mut fastrand::Rng, nodes: usize) -> Links {
-    let [rate, other] = [(); 2].map(|()| RATES[rng.usize(..RATES.len())]);
-    Links::ports(rate).with_port(rng.usize(..nodes), other)
+fn draw_uplinks(rng: &mut fastrand::Rng, nodes: usize) -> Links {
+    let [rate, one_node_rate] = [(); 2].map(|()| RATES[rng.usize(..RATES.len())]);
+    Links::ports(rate).with_port(rng.usize(..nodes), one_node_rate)
 }
 
 // The episodes use two methods of `Cluster` throughout. `pass` runs the simulation for a given time. `settle` stops the
@@ -161,17 +164,17 @@ impl Script {
                 2 | 3 => self.failover()?,
                 4 | 5 => self.late_writes()?,
                 6 => self.overload()?,
-                _ => self.post_and_view()?,
+                _ => self.write_and_read_picture()?,
             }
             self.cluster.await_replies()?;
             self.cluster.settle()?;
         }
-        if self.may_stream && self.rng.u8(..3) == 0 {
+        if self.allows_stream_outage && self.rng.u8(..3) == 0 {
             self.outage_in_stream()?;
             self.cluster.settle()?;
         }
         if self.loses_forwarder {
-            self.forwarder_fault()?;
+            self.fail_forwarder()?;
             self.cluster.settle()?;
         }
         Ok(())
@@ -179,7 +182,7 @@ impl Script {
 
     /// Fails a receiver of a picture, within the time that the writer needs to send one copy. The other receivers must
     /// get the picture before that node returns, even if it was to forward a stripe to them.
-    fn forwarder_fault(&mut self) -> Result<(), Fault> {
+    fn fail_forwarder(&mut self) -> Result<(), Fault> {
         self.picture_bytes = self.picture_bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
         self.begin_episode("a forwarder's fault");
         let writer = self.rng.usize(..self.nodes);
@@ -216,9 +219,9 @@ impl Script {
     }
 
     /// Writes a picture, and reads it at two random nodes.
-    fn post_and_view(&mut self) -> Result<(), Fault> {
+    fn write_and_read_picture(&mut self) -> Result<(), Fault> {
         self.begin_episode("posts");
-        let key = self.post()?;
+        let key = self.begin_picture_write()?;
         self.cluster.await_replies()?;
         (0..2).try_for_each(|_| self.cluster.get(self.rng.usize(..self.nodes), key))
     }
@@ -226,7 +229,7 @@ impl Script {
     /// Switches the mode while a picture is in flight.
     fn switch_during_transfer(&mut self) -> Result<(), Fault> {
         self.begin_episode("a toggle");
-        let key = self.post()?;
+        let key = self.begin_picture_write()?;
         self.switch(if self.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong })?;
         self.cluster.get(self.rng.usize(..self.nodes), key)
     }
@@ -238,9 +241,10 @@ impl Script {
             self.cluster.settle()?;
         }
         self.begin_episode("a failover");
-        let any = self.rng.usize(..self.nodes);
-        let failing_node = self.cluster.primary().filter(|_| self.rng.u8(..4) > 0).unwrap_or(any);
-        let key = self.post()?;
+        let random_node = self.rng.usize(..self.nodes);
+        let failing_node =
+            self.cluster.primary().filter(|_| self.rng.u8(..4) > 0).unwrap_or(random_node);
+        let key = self.begin_picture_write()?;
         if self.rng.bool() {
             self.cluster.crash(failing_node)
         } else {
@@ -260,16 +264,17 @@ impl Script {
             self.switch(Mode::Eventual)?;
             self.cluster.settle()?;
         }
-        let laptop = self.rng.usize(..self.nodes);
-        self.cluster.cut_off(laptop);
+        let offline_node = self.rng.usize(..self.nodes);
+        self.cluster.cut_off(offline_node);
         self.cluster.pass(2 * DETECTION)?;
         let writes = self.draw_burst_length();
         self.begin_episode(&format!("{writes} offline writes"));
-        (0..writes).try_for_each(|_| self.cluster.set(laptop, self.picture_bytes).map(drop))?;
+        (0..writes)
+            .try_for_each(|_| self.cluster.set(offline_node, self.picture_bytes).map(drop))?;
         if self.rng.u8(..4) > 0 {
             self.switch(Mode::Strong)?;
         }
-        self.cluster.bring_back(laptop)?;
+        self.cluster.bring_back(offline_node)?;
         self.cluster.pass(1_000 * MS + self.cluster.transfer_time(writes * self.picture_bytes))
     }
 
@@ -300,7 +305,7 @@ impl Script {
     }
 
     /// Writes a picture at a random node, and returns at a random point of its transfer.
-    fn post(&mut self) -> Result<Key, Fault> {
+    fn begin_picture_write(&mut self) -> Result<Key, Fault> {
         let key = self.cluster.set(self.rng.usize(..self.nodes), self.picture_bytes)?;
         self.cluster.pass(
             (5 * MS + self.cluster.transfer_time(self.picture_bytes)).mul_f64(self.rng.f64()),

@@ -67,7 +67,7 @@ struct PartitionedChecker<'a> {
     rng: fastrand::Rng,
     clients: Clients,
     /// The requests that the next client sends instead of a random pipeline: the preload, or the final reads.
-    queued: Option<Vec<Request>>,
+    fixed_pipeline: Option<Vec<Request>>,
     /// For each node, the incarnation in which it last got a client. A crash ends a node's connections, so each new
     /// incarnation gets a new client.
     client_incarnations: BTreeMap<usize, u32>,
@@ -93,7 +93,7 @@ pub(super) fn run(script: &Script, story: Option<&mut Story>) -> Verdict {
         script,
         rng: fastrand::Rng::with_seed(!script.plan.seed),
         clients: Clients::default(),
-        queued: None,
+        fixed_pipeline: None,
         client_incarnations: BTreeMap::new(),
         operator: Operator::default(),
         latest_table: Arc::default(),
@@ -178,7 +178,7 @@ impl PartitionedChecker<'_> {
 
     /// Sends a client's next pipeline. While its node is frozen, the client waits instead.
     fn send_next(&mut self, world: &mut World, client: usize) {
-        match (self.clients.node_of(world, client), self.queued.take()) {
+        match (self.clients.node_of(world, client), self.fixed_pipeline.take()) {
             (Some(_), Some(requests)) => self.clients.send(world, client, &requests),
             (Some(node), None) if self.is_under_load && world.is_responsive(node) => {
                 let requests = self.clients.random_pipeline(client, &mut self.rng);
@@ -245,7 +245,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
     /// Sends a pipeline from a new client, and waits for the replies.
     fn send_and_wait(&mut self, node: usize, requests: Vec<Request>) -> Result<(), Fault> {
         let client = self.checks.clients.connect(&self.world, node);
-        self.checks.queued = Some(requests);
+        self.checks.fixed_pipeline = Some(requests);
         self.step(SimEvent::Timer(Timer::Client(to_u32(client))))?;
         self.wait_until(Self::check_answered)
     }

@@ -110,7 +110,7 @@ enum VoterLoss {
     Retired,
 }
 
-const LOSSES: [VoterLoss; 3] = [VoterLoss::EmptyDisk, VoterLoss::OldDisk, VoterLoss::Retired];
+const VOTER_LOSSES: [VoterLoss; 3] = [VoterLoss::EmptyDisk, VoterLoss::OldDisk, VoterLoss::Retired];
 
 /// The time between two faults that hit a voter, in which the cluster recovers from the first.
 const RECOVERY_TIME: Duration = Duration::from_secs(6);
@@ -299,7 +299,7 @@ fn log_long(builder: &mut PlanBuilder) {
 /// the voters (`strong::batching`). In each burst one or two nodes crash, and reads at random nodes follow.
 fn log_busy(builder: &mut PlanBuilder) {
     const WRITES: u32 = 300;
-    const PAUSE: Duration = Duration::from_micros(500);
+    const WRITE_INTERVAL: Duration = Duration::from_micros(500);
     builder.set_up_cluster(Mode::Strong);
     builder.link.latency = Duration::from_micros(builder.rng.u64(20..300));
     builder.link.jitter = builder.link.latency / 4;
@@ -309,9 +309,9 @@ fn log_busy(builder: &mut PlanBuilder) {
         let (began, node) = (burst * 1_500 * MS, builder.any_node());
         for number in 0..WRITES {
             let set = ClientRequest::Set(b"p0".to_vec(), format!("v{burst}.{number}").into_bytes());
-            builder.act(began + number * PAUSE, Act::Ask { node, requests: vec![set] });
+            builder.act(began + number * WRITE_INTERVAL, Act::Ask { node, requests: vec![set] });
         }
-        let at = began + builder.rng.u32(WRITES / 2..WRITES) * PAUSE;
+        let at = began + builder.rng.u32(WRITES / 2..WRITES) * WRITE_INTERVAL;
         for _ in 0..builder.rng.usize(1..3) {
             let victim = builder.any_node();
             builder.add_outage(at, Act::Crash(victim), Act::Restart(victim), 1..500);
@@ -406,7 +406,7 @@ fn log_voters(builder: &mut PlanBuilder) {
     // One loss at a time: each node is a voter again well before the next loss.
     let mut at = builder.random_time() / 4;
     while at + RECOVERY_TIME < builder.plan.faults_end.max(9_000 * MS) {
-        let loss = LOSSES[builder.rng.usize(..3)];
+        let loss = VOTER_LOSSES[builder.rng.usize(..3)];
         builder.add_voter_loss(at, loss);
         at += RECOVERY_TIME;
     }
@@ -512,7 +512,7 @@ fn voters_brief(builder: &mut PlanBuilder) {
         strong.voters = 3.min(builder.plan.nodes);
     }
     builder.set_up_brief_run();
-    let (at, loss) = (builder.random_time(), LOSSES[builder.rng.usize(..3)]);
+    let (at, loss) = (builder.random_time(), VOTER_LOSSES[builder.rng.usize(..3)]);
     builder.add_voter_loss(at, loss);
     // A node learns that its disk is old only from peers that it reaches, so `OldDisk` gets no other fault. The other
     // two kinds of loss get further faults, but never a resync: that would take a second voter out of service, and the

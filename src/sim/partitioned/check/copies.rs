@@ -47,7 +47,8 @@ pub(in crate::sim::partitioned) fn check_deletion(
             continue;
         }
         let is_missing = |write: &&Record| {
-            held_dot(layout, id, replica.vector(), write).is_some_and(|dot| required.contains(dot))
+            dot_if_in_vector(layout, id, replica.vector(), write)
+                .is_some_and(|dot| required.contains(dot))
                 && !copy.as_ref().is_some_and(|copy| has_or_overwrites(copy, write, records))
         };
         if let Some(write) = records.iter().find(is_missing) {
@@ -66,24 +67,25 @@ pub(in crate::sim::partitioned) fn mark_lost_writes(
     records: &mut [Record],
 ) {
     for (id, vector) in crashed_vectors {
-        let seen_dots = |shard: &Shard| (shard.vector().clone(), shard.state().fold().cloned());
+        let vector_and_fold =
+            |shard: &Shard| (shard.vector().clone(), shard.state().fold().cloned());
         // The copies that remain are in the memory of the running nodes, and on the disks of the others.
-        let others: Vec<_> = (0..world.plan().nodes)
+        let remaining_copies: Vec<_> = (0..world.plan().nodes)
             .filter_map(|node| match world.host(node) {
-                Some(host) => host.shard(id).map(seen_dots),
-                None => world.durable_copy(node, id).as_ref().map(seen_dots),
+                Some(host) => host.shard(id).map(vector_and_fold),
+                None => world.durable_copy(node, id).as_ref().map(vector_and_fold),
             })
             .collect();
         for record in records.iter_mut() {
             let is_eventual = record.written.is_some_and(|(stamp, _)| stamp.epoch.0 % 2 == 0);
             let is_last_copy = |dot| {
-                !others.iter().any(|(vector, fold)| {
+                !remaining_copies.iter().any(|(vector, fold)| {
                     // A fold removes finished origins from the vector, so their dots are looked up in the fold.
                     vector.contains(dot) || fold.as_ref().is_some_and(|it| it.holds(dot))
                 })
             };
-            record.is_lost_in_crash |=
-                is_eventual && held_dot(layout, id, &vector, record).is_some_and(is_last_copy);
+            record.is_lost_in_crash |= is_eventual
+                && dot_if_in_vector(layout, id, &vector, record).is_some_and(is_last_copy);
         }
     }
 }
@@ -108,21 +110,22 @@ pub(in crate::sim::partitioned) fn check_dropped_nodes(
 /// origin and key, because that origin's count includes both.
 fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
     let Some((stamp, dot)) = write.written else { return false };
-    let holds = |dot| copy.vector().contains(dot) || copy.state().fold_holds(dot);
+    let has_dot = |dot| copy.vector().contains(dot) || copy.state().fold_holds(dot);
     if write.stored_value().is_some() {
         let shown = copy.store().reader().stamp(write.key().as_bytes());
-        return holds(dot) || shown.is_some_and(|(shown_stamp, _)| shown_stamp > stamp);
+        return has_dot(dot) || shown.is_some_and(|(shown_stamp, _)| shown_stamp > stamp);
     }
-    let is_later_held_increment = |other: &Record| {
+    let is_later_increment_in_copy = |other: &Record| {
         let is_later = |other_dot: Dot| other_dot.origin == dot.origin && other_dot.seq > dot.seq;
         other.key() == write.key()
-            && other.written.is_some_and(|(_, other_dot)| is_later(other_dot) && holds(other_dot))
+            && other.written.is_some_and(|(_, other_dot)| is_later(other_dot) && has_dot(other_dot))
     };
-    holds(dot) || write.key().starts_with(COUNTER) && records.iter().any(is_later_held_increment)
+    has_dot(dot)
+        || write.key().starts_with(COUNTER) && records.iter().any(is_later_increment_in_copy)
 }
 
 /// Returns the dot of the write in `record`, if its key belongs to `shard` and `vector` contains that dot.
-fn held_dot(
+fn dot_if_in_vector(
     layout: Layout,
     shard: ShardId,
     vector: &VersionVector,

@@ -61,19 +61,20 @@ fn check_register(
     orphans: &Orphans,
 ) -> Result<(), Violation> {
     let stamp = |record: &Record| record.written.map(|(stamp, _)| stamp);
-    let certain = || history.iter().filter(|it| must_survive(it, orphans));
+    let surviving_writes = || history.iter().filter(|it| must_survive(it, orphans));
     // Nothing sets a `DELETE_ONLY` key again, so it must stay absent after a successful delete.
     let has_deleted = |it: &&&Record| it.operation.answer() == Some(&Answer::Changed(true));
     if read.key().starts_with(DELETE_ONLY)
         && shown.is_some()
-        && let Some(delete) = certain().find(has_deleted)
+        && let Some(delete) = surviving_writes().find(has_deleted)
     {
         return Err(("resurrection", format!("{read}, after {delete}")));
     }
     // `winner` is the write with the greatest stamp among those that must survive. The final value may come from it, or
     // from a write that may or may not survive: one with a greater stamp, one with an unknown outcome, or an orphan.
-    let winner =
-        certain().filter(|record| record.written.is_some()).max_by_key(|record| stamp(record));
+    let winner = surviving_writes()
+        .filter(|record| record.written.is_some())
+        .max_by_key(|record| stamp(record));
     let may_win = |record: &Record| {
         record.is_unknown()
             || orphans.explains_absence_of(record)

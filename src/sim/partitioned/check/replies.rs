@@ -44,7 +44,10 @@ pub(in crate::sim::partitioned) fn check(
 /// Checks that every successful read of a key that was set once returns that value.
 fn check_never_nil(records: &[&Record]) -> Result<(), Violation> {
     let stored = records.iter().find_map(|record| record.stored_value()).flatten();
-    match records.iter().find(|record| record.read_value().is_some_and(|shown| shown != stored)) {
+    match records
+        .iter()
+        .find(|record| record.read_value().is_some_and(|read_value| read_value != stored))
+    {
         Some(read) => Err(("nil", format!("{read}, but it holds {stored:?}"))),
         None => Ok(()),
     }
@@ -54,17 +57,17 @@ fn check_never_nil(records: &[&Record]) -> Result<(), Violation> {
 /// may take effect at any later time.
 fn check_pipeline_order(records: &[&Record]) -> Result<(), Violation> {
     for (index, read) in records.iter().enumerate() {
-        let Some(shown) = read.read_value() else { continue };
+        let Some(returned) = read.read_value() else { continue };
         let (before, after) = records.split_at(index);
         let is_same_pipeline = |record: &&&Record| record.pipeline == read.pipeline;
         let previous =
             before.iter().rev().take_while(is_same_pipeline).find(|it| it.stored_value().is_some());
         let is_from_unknown_write =
-            before.iter().any(|it| it.is_unknown() && it.stored_value() == Some(shown));
+            before.iter().any(|it| it.is_unknown() && it.stored_value() == Some(returned));
         let missed_write =
-            previous.filter(|it| it.is_acknowledged() && it.stored_value() != Some(shown));
+            previous.filter(|it| it.is_acknowledged() && it.stored_value() != Some(returned));
         let later_write =
-            after.iter().find(|it| shown.is_some() && it.stored_value() == Some(shown));
+            after.iter().find(|it| returned.is_some() && it.stored_value() == Some(returned));
         if let Some(write) = missed_write.filter(|_| !is_from_unknown_write).or(later_write) {
             return Err(("order", format!("{read}, in a pipeline with {write}")));
         }
@@ -79,7 +82,7 @@ fn check_reads_own_writes(records: &[&Record]) -> Result<(), Violation> {
     for record in records.iter().copied().take_while(|record| record.is_acknowledged()) {
         match (record.read_value(), last_write) {
             (None, _) => last_write = Some(record),
-            (Some(shown), Some(write)) if write.stored_value() != Some(shown) => {
+            (Some(returned), Some(write)) if write.stored_value() != Some(returned) => {
                 return Err(("own-writes", format!("{record}, after {write}")));
             }
             _ => {}
