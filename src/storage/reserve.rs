@@ -162,10 +162,10 @@ impl Reserve {
         let Some(space) = space else { return Ok(long) };
         // The snapshot after a gap may be much larger than the files that it replaces, and so free little space. A long
         // segment must then also leave a reserve for the snapshot after that one.
-        let growth = if purpose == Purpose::CatchingUp { self.reserved_bytes() } else { 0 };
+        let next_reserve = if purpose == Purpose::CatchingUp { self.reserved_bytes() } else { 0 };
         // Space is ample if this segment and a usual one after it still leave two more margins.
-        let ample = ((long + usual) as u64 + 2 * space.margin).saturating_add(growth);
-        if self.admits(space, purpose, ample) {
+        let ample_bytes = ((long + usual) as u64 + 2 * space.margin).saturating_add(next_reserve);
+        if self.admits(space, purpose, ample_bytes) {
             Ok(long)
         } else if purpose == Purpose::Snapshot || self.admits(space, purpose, short as u64) {
             Ok(short)

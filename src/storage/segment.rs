@@ -204,18 +204,18 @@ fn preallocate(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result
     file.write_all(&header)?;
     let zeros = vec![0; ZERO_BLOCK_BYTES.min(bytes)];
     let mut left = bytes.saturating_sub(header.len());
-    let (mut unsynced, mut step) = (0, ZERO_BLOCK_BYTES.max(bytes / PREALLOCATION_SYNCS));
+    let (mut unsynced, mut bytes_per_sync) = (0, ZERO_BLOCK_BYTES.max(bytes / PREALLOCATION_SYNCS));
     while left > 0 {
         let block = zeros.get(..left).unwrap_or(&zeros);
         file.write_all(block)?;
         left -= block.len();
         unsynced += block.len();
-        if unsynced >= step {
+        if unsynced >= bytes_per_sync {
             let began = Instant::now();
             system::sync_data(file)?;
             unsynced = 0;
             if began.elapsed() >= SLOW_SYNC {
-                step *= 2;
+                bytes_per_sync *= 2;
             }
         }
     }
