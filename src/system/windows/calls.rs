@@ -189,7 +189,7 @@ pub(super) fn account() -> io::Result<String> {
     // SAFETY: The token is ours to close. The identifier points into `user`, which outlives its use.
     unsafe {
         check(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &raw mut token))?;
-        let _closes = OwnedHandle::from_raw_handle(token);
+        let _owned_token = OwnedHandle::from_raw_handle(token);
         let user = user.as_mut_ptr().cast::<TOKEN_USER>();
         check(GetTokenInformation(token, TokenUser, user.cast(), bytes, &raw mut used))?;
         returned_text(|text| ConvertSidToStringSidW((*user).User.Sid, text))
@@ -218,12 +218,13 @@ pub(crate) fn use_fine_timers() {
     static ASKED: Once = Once::new();
     // Opt out of power throttling of timers, or Windows 11 would ignore the request while the window is hidden. Earlier
     // versions refuse this setting, which does no harm.
-    let honoured = PROCESS_POWER_THROTTLING_STATE {
+    let no_timer_throttling = PROCESS_POWER_THROTTLING_STATE {
         Version: PROCESS_POWER_THROTTLING_CURRENT_VERSION,
         ControlMask: PROCESS_POWER_THROTTLING_IGNORE_TIMER_RESOLUTION,
         StateMask: 0,
     };
-    let (setting, bytes) = (ptr::from_ref(&honoured).cast(), size_of_val(&honoured) as u32);
+    let (setting, bytes) =
+        (ptr::from_ref(&no_timer_throttling).cast(), size_of_val(&no_timer_throttling) as u32);
     // SAFETY: The setting has the type and size that its class requires.
     ASKED.call_once(|| unsafe {
         SetProcessInformation(GetCurrentProcess(), ProcessPowerThrottling, setting, bytes);
