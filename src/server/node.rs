@@ -291,7 +291,7 @@ impl Parts {
         task::spawn(cluster_file::refresh_periodically(Arc::downgrade(&self.cluster_file)));
         task::spawn(conflicts::save_periodically(Arc::downgrade(&self.admin.conflict_file)));
         task::spawn(absence::share_totals_periodically(Arc::downgrade(&self.admin.replicas)));
-        task::spawn(super::admin::diagnosis::log_changes(Arc::downgrade(&self.admin)));
+        task::spawn(super::admin::diagnosis::publish_periodically(Arc::downgrade(&self.admin)));
     }
 }
 

@@ -31,7 +31,7 @@ use super::setup::Setup;
 use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::cluster::message::Outgoing;
-use crate::protocol::cluster::replica::{ReplicaAgent, Step, configure};
+use crate::protocol::cluster::replica::{ReplicaAgent, ReplicaContext, configure};
 use crate::protocol::cluster::template::empty_shard;
 use crate::protocol::config::{Config, Durability, HESITATION, VOTERS_DEFAULT};
 use crate::protocol::id::{NodeId, Origin, ShardId};
@@ -218,18 +218,25 @@ impl Replica {
         self.shard.config().shard
     }
 
-    /// Calls `run` with the agent, if there is one. Its `Step` argument lends the agent the shard, the output and the
+    /// Calls `run` with the agent, if there is one. Its `ReplicaContext` argument lends the agent the shard, the output and the
     /// time.
     fn with_agent<T>(
         &mut self,
         now: Time,
         setup: &Setup,
-        run: impl FnOnce(&mut ReplicaAgent, &mut Step<'_>) -> T,
+        run: impl FnOnce(&mut ReplicaAgent, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
         let Self { shard, output, agent, .. } = self;
         let wall = setup.wall(super::world::number_of(shard.config().node), now);
-        let mut step =
-            Step { shard, output, now, wall, unwritable: None, is_stopping: false, shortage: None };
+        let mut step = ReplicaContext {
+            shard,
+            output,
+            now,
+            wall,
+            unwritable: None,
+            is_stopping: false,
+            shortage: None,
+        };
         agent.as_mut().map(|agent| run(agent, &mut step))
     }
 }

@@ -460,7 +460,7 @@ impl Connection {
         // that if the pipeline has written or published (see `retry`). `|` does not short-circuit, so both flags are
         // cleared.
         let has_effect =
-            self.session.writes.take_effect() | std::mem::take(&mut self.has_published);
+            self.session.writes.take_has_effect() | std::mem::take(&mut self.has_published);
         self.outgoing.guard_retries(has_effect, self.pipeline_remainder());
         let ended_barriers = barriers_before - self.outgoing.barrier_count();
         self.stopwatch.advance(ended_barriers, &shared.node().redis().latency);

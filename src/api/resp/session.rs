@@ -88,7 +88,7 @@ pub enum Pause {
     /// replies, then run again.
     Full,
     /// The client waits for a write to replicate. Send the replies, perform the wait, pass its result to
-    /// `Session::found`, then run again.
+    /// `Session::on_wait_finished`, then run again.
     Wait(Wait),
     /// Send the replies and close.
     Close,

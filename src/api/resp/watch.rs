@@ -23,7 +23,7 @@ use super::shared::{Shared, WatchChannels};
 use super::threads::Threads;
 use crate::protocol::message::Published;
 use crate::server::rpc::changes::Update;
-use crate::server::rpc::watch::{Detail, Event, Outbox, Query};
+use crate::server::rpc::watch::{Detail, Event, PieceSplitter, Query};
 use crate::server::watch;
 use crate::{msgpack, task};
 
@@ -105,10 +105,10 @@ async fn until_unsubscribed(
 impl Publisher {
     /// Publishes one piece of the encoded events, and then waits for the client to request the next.
     async fn run(mut self) {
-        let mut unsent = Outbox::default();
+        let mut unsent = PieceSplitter::default();
         loop {
             if unsent.is_empty() {
-                unsent = Outbox::of(&self.next_events().await);
+                unsent = PieceSplitter::of(&self.next_events().await);
             }
             self.threads.broadcast(self.to_completion(&unsent.take()));
             if self.requests.recv().await.is_err() {

@@ -17,7 +17,7 @@ use crate::cli::Exit;
 use crate::cli::resp::command;
 use crate::msgpack;
 use crate::server::rpc::changes::Update;
-use crate::server::rpc::watch::{Event, Inbox, Query};
+use crate::server::rpc::watch::{Event, PieceAssembler, Query};
 
 /// A node that sends no heartbeat for this long is considered down.
 const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
@@ -91,7 +91,7 @@ impl Subscription {
     }
 
     fn receive(&mut self) -> Result<Vec<Event>, Failure> {
-        let (connection, mut inbox) = (&mut self.connection, Inbox::default());
+        let (connection, mut inbox) = (&mut self.connection, PieceAssembler::default());
         match &mut self.protocol {
             // `inbox` joins the pieces, and returns the events after the last one.
             Protocol::Pieces(request) => loop {

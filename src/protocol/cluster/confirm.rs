@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::message::{Message, Outgoing};
-use super::replica::Step;
+use super::replica::ReplicaContext;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Epoch;
@@ -52,7 +52,7 @@ impl Confirmation {
     /// `step` supplies this replica's shard and the current time.
     pub(super) fn poll(
         &mut self,
-        step: &Step<'_>,
+        step: &ReplicaContext<'_>,
         version: u64,
         nodes: impl IntoIterator<Item = NodeId>,
         outbox: &mut Vec<Outgoing>,

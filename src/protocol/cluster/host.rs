@@ -25,7 +25,7 @@ pub(crate) trait Host {
     fn now(&self) -> Time;
 
     /// The shards of which the node has a replica.
-    fn held(&self) -> BTreeSet<ShardId>;
+    fn replica_shards(&self) -> BTreeSet<ShardId>;
 
     /// Starts an empty replica. If that fails, the next pass calls this again.
     fn create(&mut self, shard: ShardId);
@@ -65,10 +65,10 @@ pub(crate) trait Host {
 /// and deletes those that ask for it. Returns the draft with the replicas' edits.
 pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
     let Pass { shards_to_create, changed, mut draft } = pass;
-    for shard in &shards_to_create - &host.held() {
+    for shard in &shards_to_create - &host.replica_shards() {
         host.create(shard);
     }
-    for shard in host.held() {
+    for shard in host.replica_shards() {
         let Some(disposition) = host.reconcile(shard, &mut draft) else { continue };
         let now = host.now();
         // `reconcile` has left this replica's state in the draft. Pass it to the shard's route, unless the replica is
@@ -103,7 +103,7 @@ pub(crate) fn on_link_change(
     peer: NodeId,
 ) {
     let (now, round_trip) = (host.now(), links.get(&peer));
-    for shard in host.held() {
+    for shard in host.replica_shards() {
         host.deliver(
             shard,
             round_trip.map_or(Event::LinkDown(peer), |it| Event::LinkUp(peer, *it)),

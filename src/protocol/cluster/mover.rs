@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::agent::Draft;
 use super::confirm::Confirmation;
 use super::message::Outgoing;
-use super::replica::Step;
+use super::replica::ReplicaContext;
 use super::table::{Placement, Role};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
@@ -69,7 +69,7 @@ impl Mover {
     }
 
     /// Cancels the hand-over, and rejoins the roster if the replica had left it.
-    pub(super) fn cancel_leave(&mut self, step: &mut Step<'_>) {
+    pub(super) fn cancel_leave(&mut self, step: &mut ReplicaContext<'_>) {
         if std::mem::replace(&mut self.stage, Stage::Member) != Stage::Member {
             // `Stay` makes the shard rejoin the roster.
             step.request(Request::Stay);
@@ -80,13 +80,13 @@ impl Mover {
     /// Takes the next step of a hand-over. The replica must have no request in flight.
     pub(super) fn leave(
         &mut self,
-        step: &mut Step<'_>,
+        step: &mut ReplicaContext<'_>,
         placement: &Placement,
         outbox: &mut Vec<Outgoing>,
     ) {
         // If a resync is pending, it may yet turn some of this replica's writes into orphans, which no other replica
         // would have. So ask for no confirmation until the resync is over.
-        let mut are_writes_confirmed = |step: &Step<'_>| {
+        let mut are_writes_confirmed = |step: &ReplicaContext<'_>| {
             !step.shard.is_resync_pending()
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
         };
@@ -118,7 +118,7 @@ impl Mover {
     /// marks a joining replica as serving. Does nothing while this replica is behind its peers or the table's epoch.
     pub(super) fn drive(
         &mut self,
-        step: &mut Step<'_>,
+        step: &mut ReplicaContext<'_>,
         draft: &mut Draft,
         outbox: &mut Vec<Outgoing>,
     ) {
@@ -151,7 +151,7 @@ impl Mover {
     }
 
     /// Switches the shard to the table's mode, and marks its placement as settled once it is in that mode.
-    fn follow_mode(&mut self, step: &mut Step<'_>, draft: &mut Draft) {
+    fn follow_mode(&mut self, step: &mut ReplicaContext<'_>, draft: &mut Draft) {
         let (mode, is_switching) = (draft.table.mode, step.shard.is_switching());
         let awaits_repair = draft.repairable.contains(&step.shard.config().shard);
         let placement = draft.placement(step.shard);
@@ -192,7 +192,7 @@ pub(super) fn abstaining(placement: &Placement, voters: usize) -> BTreeSet<NodeI
 
 /// Retires the roster's members that were dropped from the table without a hand-over. They would otherwise block
 /// tombstone collection and keep their votes.
-fn retire_former_members(step: &mut Step<'_>, draft: &mut Draft) {
+fn retire_former_members(step: &mut ReplicaContext<'_>, draft: &mut Draft) {
     let placement = draft.placement(step.shard);
     let active = step.shard.members().filter(|(_, member)| member.state == State::Active);
     let former: Vec<NodeId> =
@@ -225,7 +225,7 @@ mod tests {
             shard.hard_state_mut().left_out = left_out;
             let placement =
                 Placement { members: vec![(NodeId(2), Role::Serving)], ..Placement::default() };
-            let mut step = Step {
+            let mut step = ReplicaContext {
                 shard: &mut shard,
                 output,
                 now,

@@ -106,7 +106,7 @@ pub(crate) fn replica(replica: &Shard) -> Readiness {
 
 /// Whether this node's start-up must wait for a vote in the control shard.
 ///
-/// `Shard::owes_vote` says that the node has yet to become a working voter, or that the voter set is changing. For a
+/// `Shard::is_voter_setup_pending` says that the node has yet to become a working voter, or that the voter set is changing. For a
 /// node that the log counts on (`Shard::has_vote`), that is the answer. A non-voter could wait for ever, because after
 /// its replica's start-up it is not told when a change of the voters is complete. So it waits only while the shard has
 /// too few voters to survive a failure, although it could have enough.
@@ -114,7 +114,7 @@ fn must_wait_for_control_vote(control: &Shard, overview: &Overview) -> bool {
     let has_too_few_voters = overview.up.len().min(control.config().voters)
         >= FAULT_TOLERANT_VOTERS_MIN
         && control.strong_status().voters.len() < FAULT_TOLERANT_VOTERS_MIN;
-    control.owes_vote() && (control.has_vote() || has_too_few_voters)
+    control.is_voter_setup_pending() && (control.has_vote() || has_too_few_voters)
 }
 
 /// Describes the first change of the placement table that a starting node waits for. That includes the changes that the

@@ -17,7 +17,7 @@ use super::layout::{CONTROL, Layout};
 use super::message::{Message, Outgoing};
 use super::mover::{self, Mover};
 use super::route::OwnReplica;
-use super::service::Service;
+use super::service::BatchExecutor;
 use super::table::{Placement, Role};
 use crate::protocol::model::config::{Config, HESITATION};
 use crate::protocol::model::id::{NodeId, ShardId};
@@ -32,7 +32,7 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::outcome::Token;
 
 /// What the agent needs for one call: the replica's shard, its output, the time and the state of the node's storage.
-pub(crate) struct Step<'a> {
+pub(crate) struct ReplicaContext<'a> {
     pub(crate) shard: &'a mut Shard,
     pub(crate) output: &'a mut Output,
     pub(crate) now: Time,
@@ -70,7 +70,7 @@ pub(crate) struct ReplicaAgent {
     /// The other nodes that this replica replicates with; see `wanted_peers`.
     members: BTreeSet<NodeId>,
     /// Executes the requests that are routed to this replica.
-    service: Service,
+    service: BatchExecutor,
     /// Does this replica's part in moves and mode switches.
     mover: Mover,
     /// The version of the table at the first `reconcile`, which compares it with the placement's `emptied_in`.
@@ -98,7 +98,7 @@ pub(crate) fn configure(config: &mut Config, layout: Layout, shard: ShardId) {
     }
 }
 
-impl Step<'_> {
+impl ReplicaContext<'_> {
     /// Submits a request to the shard, and returns its reply if that is immediate. A later reply is ignored.
     pub(super) fn request(&mut self, request: Request<'_>) -> Option<Reply> {
         self.shard.handle(self.now, Input::Request(Token::default(), request), self.output);
@@ -113,7 +113,7 @@ impl Step<'_> {
 impl ReplicaAgent {
     /// An agent for a node with these `links`. `seed` is random.
     pub(crate) fn new(layout: Layout, links: BTreeMap<NodeId, Duration>, seed: u64) -> Self {
-        let (service, mover) = (Service::new(layout, seed), Mover::new(seed));
+        let (service, mover) = (BatchExecutor::new(layout, seed), Mover::new(seed));
         Self {
             links,
             members: BTreeSet::new(),
@@ -138,7 +138,7 @@ impl ReplicaAgent {
 
     /// Handles a link change or a routed message. A linked node that is not a peer of this replica can still route
     /// requests to it, so the shard learns of that link through `on_router_link`.
-    pub(crate) fn handle(&mut self, cx: &mut Step<'_>, event: Event) {
+    pub(crate) fn handle(&mut self, cx: &mut ReplicaContext<'_>, event: Event) {
         match event {
             Event::LinkUp(peer, round_trip) => {
                 self.links.insert(peer, round_trip);
@@ -174,7 +174,11 @@ impl ReplicaAgent {
     ///
     /// `draft` is the node's working copy of the table, which all its replicas edit in one pass. This replica records
     /// its progress there, such as a change of its role.
-    pub(crate) fn reconcile(&mut self, cx: &mut Step<'_>, draft: &mut Draft) -> ReplicaDisposition {
+    pub(crate) fn reconcile(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        draft: &mut Draft,
+    ) -> ReplicaDisposition {
         let me = cx.shard.config().node;
         cx.shard.raise_level(draft.level);
         // Tell the shard how many voters it needs before it serves clients. One voter may be missing: with 2 of 3
@@ -245,7 +249,7 @@ impl ReplicaAgent {
     /// (`abstaining`), and the order in which the replicas should be primary.
     fn follow_placement(
         &mut self,
-        cx: &mut Step<'_>,
+        cx: &mut ReplicaContext<'_>,
         placement: &Placement,
         role: Option<Role>,
         driver: Option<NodeId>,
@@ -263,7 +267,7 @@ impl ReplicaAgent {
     }
 
     /// Completes the shard's output, in place of [`Shard::finish`], and returns the messages to send.
-    pub(crate) fn finish(&mut self, cx: &mut Step<'_>) -> Vec<Outgoing> {
+    pub(crate) fn finish(&mut self, cx: &mut ReplicaContext<'_>) -> Vec<Outgoing> {
         self.service.resume(cx, &mut self.outbox);
         cx.shard.finish(cx.now, cx.output);
         self.service.collect(cx.shard, &mut self.outbox);
@@ -271,7 +275,7 @@ impl ReplicaAgent {
     }
 
     /// Makes `members` the shard's peers: reports linked new members to the shard as up, and former ones as down.
-    fn set_peers(&mut self, cx: &mut Step<'_>, members: BTreeSet<NodeId>) {
+    fn set_peers(&mut self, cx: &mut ReplicaContext<'_>, members: BTreeSet<NodeId>) {
         for peer in members.symmetric_difference(&self.members) {
             match self.links.get(peer) {
                 Some(round_trip) if members.contains(peer) => {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::layout::Layout;
 use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
-use super::replica::Step;
+use super::replica::ReplicaContext;
 use super::split;
 use crate::protocol::command::operation::{Moment, Refused};
 use crate::protocol::command::task::Task;
@@ -54,7 +54,7 @@ const REMOTE_REPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 1_024;
 
 /// Executes routed batches at one replica, and tracks those in progress.
 #[derive(Debug)]
-pub(super) struct Service {
+pub(super) struct BatchExecutor {
     layout: Layout,
     /// Whether the placement table lets this replica take requests.
     pub(super) is_serving: bool,
@@ -86,7 +86,7 @@ struct Caller {
     is_scan: bool,
 }
 
-impl Service {
+impl BatchExecutor {
     pub(super) fn new(layout: Layout, seed: u64) -> Self {
         let (waiting_batches, pending_calls, rng) =
             (VecDeque::new(), BTreeMap::new(), fastrand::Rng::with_seed(seed));
@@ -111,7 +111,7 @@ impl Service {
     /// Executes, queues or declines a batch.
     pub(super) fn receive(
         &mut self,
-        step: &mut Step<'_>,
+        step: &mut ReplicaContext<'_>,
         from: NodeId,
         batch: Batch,
         outbox: &mut Vec<Outgoing>,
@@ -120,7 +120,7 @@ impl Service {
     }
 
     /// Retries the waiting batches.
-    pub(super) fn resume(&mut self, step: &mut Step<'_>, outbox: &mut Vec<Outgoing>) {
+    pub(super) fn resume(&mut self, step: &mut ReplicaContext<'_>, outbox: &mut Vec<Outgoing>) {
         self.forwarded_writes.retain(|_, (dot, at)| {
             !step.shard.holds(*dot) && step.now.since(*at) < FORWARDED_WRITE_WAIT_MAX
         });
@@ -155,7 +155,7 @@ impl Service {
     /// Executes or declines a batch, or lets it wait for its sender's earlier writes.
     fn admit(
         &mut self,
-        step: &mut Step<'_>,
+        step: &mut ReplicaContext<'_>,
         arrived_at: Time,
         node: NodeId,
         batch: Batch,
@@ -211,7 +211,7 @@ impl Service {
     /// Submits a batch's calls in order. They are decoded in groups, so that the store can prefetch their keys.
     fn execute(
         &mut self,
-        step: &mut Step<'_>,
+        step: &mut ReplicaContext<'_>,
         node: NodeId,
         batch: &Batch,
         outbox: &mut Vec<Outgoing>,
@@ -246,7 +246,7 @@ impl Service {
     /// Submits a task to the shard. Returns `None` if its outcome comes later.
     fn submit(
         &mut self,
-        step: &mut Step<'_>,
+        step: &mut ReplicaContext<'_>,
         caller: Caller,
         task: &Task<'_>,
         call: &Call,
@@ -312,7 +312,11 @@ impl Service {
 }
 
 /// Declines a batch with writes that the node cannot store, so that another replica takes them.
-fn decline_if_unwritable(step: &Step<'_>, sender: NodeId, batch: &Batch) -> Option<Decline> {
+fn decline_if_unwritable(
+    step: &ReplicaContext<'_>,
+    sender: NodeId,
+    batch: &Batch,
+) -> Option<Decline> {
     let writes = || batch.calls.iter().filter(|it| it.kind == CallKind::Write);
     let shortage = || step.shortage.filter(|_| writes().any(|it| Task::needs_space(&it.operation)));
     let why = step.unwritable.filter(|_| writes().next().is_some()).or_else(shortage)?;

@@ -231,7 +231,7 @@ pub(crate) const BLANK_END_DEADLINE: WallTime = WallTime(0);
 
 /// Whether a write to this field of a client's key leaves the key empty at the writer, by removing the cells that the
 /// writer stored for it. That is true of the whole-key cell and of any end marker.
-pub(crate) fn clears_held_cells(field: &Field) -> bool {
+pub(crate) fn clears_stored_cells(field: &Field) -> bool {
     field.is_whole_key() || Role::of(field.as_bytes()) == Role::EndMarker
 }
 
@@ -239,7 +239,7 @@ pub(crate) fn clears_held_cells(field: &Field) -> bool {
 /// whole-key cell and of an end marker, but not of a blank one.
 pub(crate) fn covers_older_cells(field: &Field) -> bool {
     field.is_whole_key()
-        || clears_held_cells(field) && end_marker_deadline(field) != BLANK_END_DEADLINE
+        || clears_stored_cells(field) && end_marker_deadline(field) != BLANK_END_DEADLINE
 }
 
 /// Returns the field of the end marker for this deadline.

@@ -207,7 +207,7 @@ impl Shard {
             is_catching_up: self.state.integrity().is_resyncing()
                 || self.gossip.source().is_some()
                 || self.gossip.missing_dots(&self.state) > 0,
-            is_voting_pending: self.owes_vote(),
+            is_voting_pending: self.is_voter_setup_pending(),
             is_strong: self.is_strong_mode(),
             is_switch_due: self.strong.switch().is_switch_due(self.view(), self.strong.voters()),
             awaits_strong: self.awaits_strong(),

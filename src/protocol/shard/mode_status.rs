@@ -81,7 +81,7 @@ impl Shard {
     /// Returns the other voters that are down, if stopping this voter too would lose the quorum. Otherwise the list is
     /// empty.
     pub fn voters_missed(&self) -> Vec<NodeId> {
-        voters::absent_voters_needed(self.view())
+        voters::down_voters_if_vote_is_critical(self.view())
     }
 
     /// This member's vote, fence and copy of the ledger.
@@ -206,8 +206,8 @@ impl Shard {
 
     /// Whether this member has yet to become a working voter, or the voter set is changing. The node does not report
     /// that it is ready then.
-    pub(crate) fn owes_vote(&self) -> bool {
-        self.strong.voters().owes_vote(self.view())
+    pub(crate) fn is_voter_setup_pending(&self) -> bool {
+        self.strong.voters().is_voter_setup_pending(self.view())
     }
 
     /// Returns the metadata that a backup records about this node.

@@ -52,7 +52,7 @@ impl Shard {
     }
 
     /// Records that these orphans were applied.
-    pub(crate) fn mark_orphans_adopted(&mut self, dots: &[Dot], output: &mut Output) {
+    pub(crate) fn mark_orphans_applied(&mut self, dots: &[Dot], output: &mut Output) {
         self.run_strong(self.state.now(), StrongInput::OrphansApplied(dots), output);
         output.wake = self.next_wake();
     }

@@ -37,8 +37,8 @@ pub(crate) use replacement::{is_growing, is_replaceable, needs_quorum};
 pub(crate) use seniority::{choose_voters, fault_tolerance};
 pub(crate) use voter_recovery::{begin_recovered_log, receive_voter_recovery};
 pub(crate) use voter_set::{
-    absent_voters_needed, has_two_voters, has_vote, is_short_of_voters, reaches_voter_majority,
-    unremovable_voters,
+    down_voters_if_vote_is_critical, has_two_voters, has_vote, is_short_of_voters,
+    reaches_voter_majority, unremovable_voters,
 };
 
 /// One member's in-memory state of changes to the voter set.

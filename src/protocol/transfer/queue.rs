@@ -148,7 +148,11 @@ impl Queue {
     ///
     /// A peer may ask for a stripe before the source has told this node of the part. So a stripe is kept if it was
     /// requested after the last tick, when the link's counter stood at `id_at_last_tick`.
-    pub(super) fn sweep(&mut self, id_at_last_tick: u64, is_arriving: impl Fn(PartName) -> bool) {
+    pub(super) fn drop_stale_stripes(
+        &mut self,
+        id_at_last_tick: u64,
+        is_arriving: impl Fn(PartName) -> bool,
+    ) {
         self.suspended.retain(|(name, _), queued| {
             queued.rank.request_id > id_at_last_tick || is_arriving(*name)
         });

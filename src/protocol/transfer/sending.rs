@@ -621,7 +621,7 @@ impl Sending {
     /// closes old offers.
     pub(super) fn tick(&mut self, now: Time, receiving: &Receiving) {
         let id_at_last_tick = std::mem::replace(&mut self.id_at_last_tick, self.last_id);
-        self.queue.sweep(id_at_last_tick, |name| receiving.assembly(name).is_some());
+        self.queue.drop_stale_stripes(id_at_last_tick, |name| receiving.assembly(name).is_some());
         self.window.expire(now, STALL_TIMEOUTS_PER_ACK * self.stall_timeout());
         if self.last_progress.is_some_and(|at| now.since(at) >= OFFER_TIMEOUT) {
             self.queue = Queue::default();

@@ -74,7 +74,7 @@ pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
 
 /// Computes the diagnosis every second and logs it when it changes, until the node closes. Also tells key watches of an
 /// outage or a jump of the wall clock, which no write would announce.
-pub(crate) async fn log_changes(admin: Weak<Admin>) {
+pub(crate) async fn publish_periodically(admin: Weak<Admin>) {
     let (mut last_logged, mut clock_reading) = (None, (Instant::now(), wall()));
     loop {
         tick(INTERVAL).await;

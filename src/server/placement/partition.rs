@@ -267,7 +267,7 @@ impl host::Host for PartitionHost<'_> {
     }
 
     /// The shards of which this node has a data replica.
-    fn held(&self) -> BTreeSet<ShardId> {
+    fn replica_shards(&self) -> BTreeSet<ShardId> {
         self.0.replicas.data().iter().map(|replica| replica.id).collect()
     }
 

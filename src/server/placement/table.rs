@@ -127,7 +127,7 @@ impl Partition {
         let pass = self.agent.lock().begin(now, control.shard());
         drop(control);
         let draft = host::follow_table(&mut PartitionHost(self), pass);
-        self.agent.lock().propose(now, draft, &PartitionHost(self).held())
+        self.agent.lock().propose(now, draft, &PartitionHost(self).replica_shards())
     }
 
     /// Makes `stored` the table that the routes follow, and logs what has changed.

@@ -12,7 +12,7 @@ use crate::task;
 
 /// The credits that wait for the disk, and the later messages of their rounds, in order.
 #[derive(Default)]
-pub(super) struct HeldCredits(Mutex<Vec<Send>>);
+pub(super) struct DelayedCredits(Mutex<Vec<Send>>);
 
 impl Replica {
     /// Sends a message, or delays it until the disk has caught up. A credit is delayed while the disk is behind. So is

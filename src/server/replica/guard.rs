@@ -82,12 +82,12 @@ impl Replica {
     /// Like `try_lock`, for a batch of clients' commands. The output that earlier batches have left stays unflushed,
     /// and this batch adds to it. `now` may be slightly old.
     #[inline]
-    pub(crate) fn try_share(&self, now: Time) -> Option<ShardGuard<'_>> {
+    pub(crate) fn try_lock_for_batch(&self, now: Time) -> Option<ShardGuard<'_>> {
         Some(self.batch_guard(self.shard.try_lock()?, now))
     }
 
-    /// Like `try_share`, but waits for the lock.
-    pub(crate) fn share(&self) -> ShardGuard<'_> {
+    /// Like `try_lock_for_batch`, but waits for the lock.
+    pub(crate) fn lock_for_batch(&self) -> ShardGuard<'_> {
         self.batch_guard(self.shard.lock(), self.host.now())
     }
 
@@ -129,7 +129,7 @@ impl<'a> ShardGuard<'a> {
     #[inline]
     fn without_flush(replica: &'a Replica, mut data: MutexGuard<'a, Guarded>, now: Time) -> Self {
         // Update the shard's copy of the node's memory limit and usage.
-        replica.read_budget(&mut data);
+        replica.update_memory_budget(&mut data);
         let (_cork, _drain) = (Cork::new(), DrainOnDrop(replica));
         Self { replica, now, needs_flush: false, batches_pushes: false, data, _cork, _drain }
     }

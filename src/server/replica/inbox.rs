@@ -52,7 +52,7 @@ pub(super) struct Inbox {
 impl Inbox {
     /// Whether an input that was already queued at the previous call is still waiting. A timer calls this to notice a
     /// busy shard. The caller keeps `enqueued_before` between calls; it stores how many inputs had ever been queued.
-    pub(super) fn is_held_up(&self, enqueued_before: &mut usize) -> bool {
+    pub(super) fn has_stalled_input(&self, enqueued_before: &mut usize) -> bool {
         let (inputs, dequeued) = (self.inputs.lock(), self.dequeued.load(Ordering::Relaxed));
         let enqueued_at_last_call = std::mem::replace(enqueued_before, dequeued + inputs.len());
         dequeued < enqueued_at_last_call
@@ -84,7 +84,7 @@ impl Replica {
     pub(super) fn lock_after_inbox(&self) -> ShardGuard<'_> {
         let mut data = self.shard.lock();
         self.flush_others(&mut data, None);
-        self.read_budget(&mut data);
+        self.update_memory_budget(&mut data);
         while let Some(input) = self.inbox.pop() {
             self.process(&mut data, input);
         }
@@ -181,7 +181,7 @@ impl Replica {
             // Clients' replies may be waiting for output that was left unflushed (see `sharing`). Flush it before any
             // work that may take long.
             self.flush_others(&mut data, None);
-            self.read_budget(&mut data);
+            self.update_memory_budget(&mut data);
             // The `Cork` defers wake-ups of other threads until it is dropped, after the unlock.
             let cork = Cork::new();
             let began = *began.get_or_insert_with(Instant::now);

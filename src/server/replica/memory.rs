@@ -28,7 +28,7 @@ impl Replica {
     /// Passes the budget to the shard and publishes its current usage. Flushing the shard's output also publishes the
     /// usage, so this is for callers that have no output to flush.
     pub(in crate::server) fn refresh_memory_usage(&self, data: &mut Guarded) {
-        self.read_budget(data);
+        self.update_memory_budget(data);
         data.shard.set_now(self.host.now());
         self.publish_memory(data);
     }
@@ -36,7 +36,7 @@ impl Replica {
     /// Passes the shard the limit, the eviction policy, the other replicas' usage, and the current time for LRU
     /// tracking.
     #[inline]
-    pub(super) fn read_budget(&self, data: &mut Guarded) {
+    pub(super) fn update_memory_budget(&self, data: &mut Guarded) {
         let (memory, Some(published_usage)) = (&self.host.memory, &self.published_usage) else {
             return;
         };

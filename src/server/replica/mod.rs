@@ -85,7 +85,7 @@ pub(crate) struct Replica {
     inbox: Inbox,
     /// The credits that this replica delays while its disk is behind. A credit lets a delta's sender send the next
     /// chunk.
-    credits: credits::HeldCredits,
+    credits: credits::DelayedCredits,
     /// Tracks the output that clients' commands have left for one common flush, and the Redis event loops that wait for
     /// the lock.
     sharing: Sharing,
@@ -148,7 +148,7 @@ impl Replica {
             message_received: Signal::new(),
             host,
             inbox: Inbox::default(),
-            credits: credits::HeldCredits::default(),
+            credits: credits::DelayedCredits::default(),
             sharing: Sharing::default(),
             turns: turns::Turns::default(),
             serves_directly: AtomicBool::new(false),

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use super::{Guarded, Replica};
 use crate::protocol::cluster::agent::Draft;
 use crate::protocol::cluster::message::{Message, Outgoing};
-use crate::protocol::cluster::replica::{Event, ReplicaAgent, ReplicaDisposition, Step};
+use crate::protocol::cluster::replica::{Event, ReplicaAgent, ReplicaContext, ReplicaDisposition};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
@@ -138,14 +138,14 @@ impl Replica {
         }
     }
 
-    /// Calls `run` with the agent and a `Step`: the shard, its output, the time and the state of the node's disk.
+    /// Calls `run` with the agent and a `ReplicaContext`: the shard, its output, the time and the state of the node's disk.
     /// Returns `None` if the replica has no agent.
     #[inline]
     fn with_agent<T>(
         &self,
         data: &mut Guarded,
         now: Time,
-        run: impl FnOnce(&mut ReplicaAgent, &mut Step<'_>) -> T,
+        run: impl FnOnce(&mut ReplicaAgent, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
         let Guarded { shard, output, placed } = data;
         let agent = &mut placed.as_mut()?.agent;
@@ -154,7 +154,7 @@ impl Replica {
         let is_stopping = refusal.is_some() && !self.host.is_serving();
         Some(run(
             agent,
-            &mut Step {
+            &mut ReplicaContext {
                 shard,
                 output,
                 now,

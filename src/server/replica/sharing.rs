@@ -101,7 +101,7 @@ impl Replica {
     ) -> Option<Position> {
         let has_unflushed = true;
         while self.sharing.is_pending(Some(output)) {
-            match self.try_share(self.host.now()) {
+            match self.try_lock_for_batch(self.host.now()) {
                 Some(guard) => _ = guard.finish_batch(may_delay_pushes, has_unflushed),
                 None => std::thread::yield_now(),
             }

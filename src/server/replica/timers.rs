@@ -132,7 +132,7 @@ pub(super) async fn run_transfers(replica: Weak<Replica>) {
         tick(transfer::TICK).await;
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let host = &replica.host;
-        if replica.inbox.is_held_up(&mut enqueued_before) {
+        if replica.inbox.has_stalled_input(&mut enqueued_before) {
             host.send_packets(host.transfers.report_busy(host.now()));
         }
         // `is_placed` marks a data shard of a partitioned cluster. Only the home replica lacks it, so this runs once

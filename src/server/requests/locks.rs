@@ -262,10 +262,10 @@ impl<'a> Locks<'a> {
         if !self.holds(local) {
             self.unlock_unflushed();
             let now = *self.locked_since.get_or_insert_with(|| local.replica.host.now());
-            // `try_share` takes the exclusive lock, but leaves earlier batches' output unflushed.
+            // `try_lock_for_batch` takes the exclusive lock, but leaves earlier batches' output unflushed.
             let guard = local
                 .replica
-                .try_share(now)
+                .try_lock_for_batch(now)
                 .or_else(|| lock_contended(event_loop, local, now, purpose))?;
             if purpose == Purpose::Write {
                 local.replica.turns.begin_write();
@@ -346,7 +346,7 @@ fn lock_contended<'a>(
     let began = Instant::now();
     while event_loop.has_siblings && !local.state.was_busy.get() && began.elapsed() < SPIN_TIME {
         (0..8).for_each(|_| std::hint::spin_loop());
-        if let Some(guard) = local.replica.try_share(now) {
+        if let Some(guard) = local.replica.try_lock_for_batch(now) {
             return Some(guard);
         }
     }
@@ -355,10 +355,10 @@ fn lock_contended<'a>(
     turns.inspect(|it| it.record_parked());
     local.replica.wake_when_unlocked(&event_loop.waker);
     // Try once more, since the lock may have been released before the waker was registered.
-    local.replica.try_share(now)
+    local.replica.try_lock_for_batch(now)
 }
 
-/// Retries the lock after each pause of `BACKOFF_MICROS`, and then sleeps on it (`share`). A writer passes `turns`, to
+/// Retries the lock after each pause of `BACKOFF_MICROS`, and then sleeps on it (`lock_for_batch`). A writer passes `turns`, to
 /// be counted as waiting.
 fn lock_with_backoff<'a>(replica: &'a Replica, now: Time, turns: Option<&Turns>) -> ShardGuard<'a> {
     let try_after = |pause| {
@@ -366,10 +366,10 @@ fn lock_with_backoff<'a>(replica: &'a Replica, now: Time, turns: Option<&Turns>)
         while Instant::now() < until {
             std::hint::spin_loop();
         }
-        replica.try_share(now)
+        replica.try_lock_for_batch(now)
     };
     BACKOFF_MICROS.into_iter().find_map(try_after).unwrap_or_else(|| match turns {
-        Some(turns) => turns.while_blocked(|| replica.share()),
-        None => replica.share(),
+        Some(turns) => turns.while_blocked(|| replica.lock_for_batch()),
+        None => replica.lock_for_batch(),
     })
 }

@@ -19,7 +19,7 @@ pub(crate) struct Writes {
     last: Option<Written>,
     /// The last writes of other origins and shards, by shard id.
     earlier: Vec<ShardWrites>,
-    /// Whether an outcome since the last `take_effect` has written or published, or may have.
+    /// Whether an outcome since the last `take_has_effect` has written or published, or may have.
     has_effect: bool,
 }
 
@@ -44,7 +44,7 @@ impl Writes {
     /// Returns whether an outcome since the last call has written or published, or may have. If so, the client must not
     /// repeat its pipeline.
     #[inline]
-    pub(crate) fn take_effect(&mut self) -> bool {
+    pub(crate) fn take_has_effect(&mut self) -> bool {
         std::mem::take(&mut self.has_effect)
     }
 

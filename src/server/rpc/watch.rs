@@ -117,11 +117,11 @@ pub(crate) struct Piece {
 
 /// Splits an encoded message into pieces. It stores the bytes that are not sent yet.
 #[derive(Default)]
-pub(crate) struct Outbox(Bytes);
+pub(crate) struct PieceSplitter(Bytes);
 
 /// Reassembles a message from its pieces. It stores the bytes that have arrived.
 #[derive(Default)]
-pub(crate) struct Inbox(Vec<u8>);
+pub(crate) struct PieceAssembler(Vec<u8>);
 
 /// The pieces do not decode to a message, or exceed `MESSAGE_BYTES_MAX`.
 #[derive(Debug)]
@@ -194,7 +194,7 @@ impl Batch {
     }
 }
 
-impl Outbox {
+impl PieceSplitter {
     pub(crate) fn of(message: &impl Serialize) -> Self {
         Self(msgpack::encode(message).into())
     }
@@ -210,7 +210,7 @@ impl Outbox {
     }
 }
 
-impl Inbox {
+impl PieceAssembler {
     /// Appends a piece. Returns the decoded message if that was the last piece.
     pub(crate) fn add<T: DeserializeOwned>(
         &mut self,

@@ -10,7 +10,9 @@ use crate::lock::Mutex;
 use crate::protocol::id::ShardId;
 use crate::server::admin::Admin;
 use crate::server::rpc::changes::{self, Cursor};
-use crate::server::rpc::watch::{Detail, Event, Outbox, PEER_TIME, Piece, Query, Request, Status};
+use crate::server::rpc::watch::{
+    Detail, Event, PEER_TIME, Piece, PieceSplitter, Query, Request, Status,
+};
 use crate::task;
 
 /// A feed ends after this time without a request.
@@ -26,7 +28,7 @@ pub(crate) struct Leases(Arc<Mutex<HashMap<u64, Lease>>>);
 struct Lease {
     feed: Feed,
     /// The unsent rest of the current batch, which the peer fetches in pieces.
-    outbox: Outbox,
+    outbox: PieceSplitter,
     renewed_at: Instant,
 }
 
@@ -42,7 +44,7 @@ impl Leases {
         }
         self.renew(id, |Lease { feed, outbox, .. }| {
             if outbox.is_empty() {
-                *outbox = Outbox::of(&feed.take_batch());
+                *outbox = PieceSplitter::of(&feed.take_batch());
             }
             outbox.take()
         })
@@ -94,7 +96,10 @@ impl Leases {
             return;
         }
         let feed = Feed::open(admin, query, shards);
-        leases.insert(id, Lease { feed, outbox: Outbox::default(), renewed_at: Instant::now() });
+        leases.insert(
+            id,
+            Lease { feed, outbox: PieceSplitter::default(), renewed_at: Instant::now() },
+        );
         let leases = Arc::downgrade(&self.0);
         task::spawn(async move {
             let time_left =

@@ -1,7 +1,7 @@
 //! Polls a *feed*, a watch's source of events, at a peer, for the shards that this node does not hold.
 //!
 //! From wire level 25 the peer keeps the feed under a lease, and drops it if this node stops asking. It sends each
-//! batch of events in pieces, which an `Inbox` reassembles. A peer of level 24, which is release 0.5.0, has an older
+//! batch of events in pieces, which an `PieceAssembler` reassembles. A peer of level 24, which is release 0.5.0, has an older
 //! request that serves only plain watches of database 0.
 
 use std::pin::pin;
@@ -14,7 +14,9 @@ use async_std::future::timeout;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
 use crate::server::host::Host;
-use crate::server::rpc::watch::{Batch, Event, Inbox, PEER_TIME, Piece, Query, Request, Status};
+use crate::server::rpc::watch::{
+    Batch, Event, PEER_TIME, Piece, PieceAssembler, Query, Request, Status,
+};
 use crate::server::rpc::{self, changes};
 use crate::task;
 
@@ -87,7 +89,7 @@ impl Remote {
     async fn read(&self) -> Option<Batch> {
         let open = || Request::Open(self.query.clone(), self.shards.clone());
         let (mut open_request, mut inbox) =
-            ((self.status == Status::Opening).then(open), Inbox::default());
+            ((self.status == Status::Opening).then(open), PieceAssembler::default());
         loop {
             let piece = self.call(open_request.take().unwrap_or(Request::Read)).await?;
             if let Some(batch) = inbox.add(piece).ok()? {

@@ -128,7 +128,7 @@ impl JournaledWrite {
             role::covers_older_cells(&cell.field) && has_expired && !was_purged;
         // A *filler* is a tombstone that only uses up a dot. In strong mode, a write that creates a key begins with
         // one.
-        self.starts_empty |= role::clears_held_cells(&cell.field) || role::is_filler(cell);
+        self.starts_empty |= role::clears_stored_cells(&cell.field) || role::is_filler(cell);
         self.marks_expiry |= Role::of(&cell.field) == Role::EndMarker;
         self.has_value |= cell.content.value().is_some();
     }

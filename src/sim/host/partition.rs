@@ -131,7 +131,7 @@ impl HostContext<'_> {
         };
         let draft = host::follow_table(self, current_pass);
         self.partition().ticket_settings = draft.tickets();
-        let (held_shards, has_control_shard) = (self.held(), setup.fixed_table.is_none());
+        let (held_shards, has_control_shard) = (self.replica_shards(), setup.fixed_table.is_none());
         if has_control_shard
             && let Some(proposal) = self.partition().agent.propose(now, draft, &held_shards)
         {
@@ -291,14 +291,14 @@ impl HostContext<'_> {
     }
 }
 
-/// The trait documents these methods. `held` lists the shards of which the node has a replica, and `routed` those to
+/// The trait documents these methods. `replica_shards` lists the shards of which the node has a replica, and `routed` those to
 /// which it has a route.
 impl host::Host for HostContext<'_> {
     fn now(&self) -> Time {
         self.now
     }
 
-    fn held(&self) -> BTreeSet<ShardId> {
+    fn replica_shards(&self) -> BTreeSet<ShardId> {
         self.host.data_shards().map(|(shard, _)| shard).collect()
     }
 

@@ -84,7 +84,7 @@ impl<'a> Staging<'a> {
         let staged = self.entry_for(key, now);
         // A whole-key write or an expiry's end marker clears the key, so its view starts empty. This also ends any
         // loan.
-        if role::clears_held_cells(field) && staged.view.get().is_some() {
+        if role::clears_stored_cells(field) && staged.view.get().is_some() {
             staged.view = OnceCell::from(View::Copy(Draft::default()));
         }
         match staged.view.get_mut() {
@@ -119,7 +119,7 @@ impl<'a> Staging<'a> {
     /// Applies a key's staged cells: in place if the key is large and the task has not cleared it, and otherwise to a
     /// copy.
     fn build_view(&self, key: &[u8], staged: &StagedKey<'a>, cells: &[CellWrite]) -> View<'a> {
-        let is_cleared = staged.cells.keys().any(role::clears_held_cells);
+        let is_cleared = staged.cells.keys().any(role::clears_stored_cells);
         // The cells are ordered by field, so the whole-key cell, whose field is empty, is applied first.
         let staged = staged
             .cells

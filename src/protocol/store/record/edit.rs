@@ -287,7 +287,7 @@ impl<'a> Editor<'a> {
     /// Stores the hash sum, if the table has room for one; see `prepare_for`.
     #[inline]
     pub(in crate::protocol::store) fn set_sum(&mut self, hash_sum: Fingerprint) {
-        if self.header.has_sum {
+        if self.header.has_hash_sum {
             self.bytes[self.start - size_of::<u128>()..self.start]
                 .copy_from_slice(&hash_sum.0.to_le_bytes());
         }
@@ -297,10 +297,10 @@ impl<'a> Editor<'a> {
     /// counter's cells omits the sum to save memory, and needs it from its first other cell on.
     #[inline]
     pub(in crate::protocol::store) fn prepare_for(&mut self, role: Role) {
-        if !self.header.has_sum && role != Role::Count {
+        if !self.header.has_hash_sum && role != Role::Count {
             let hash_sum = self.record().compute_sum().0.to_le_bytes();
             splice(self.bytes, self.start..self.start, &hash_sum);
-            (self.start, self.header.has_sum) = (self.start + hash_sum.len(), true);
+            (self.start, self.header.has_hash_sum) = (self.start + hash_sum.len(), true);
             self.write_header();
         }
     }

@@ -88,7 +88,7 @@ pub(super) struct Header {
     /// Whether the table stores its hash sum. A table with nothing but a counter's cells does not, because the hash sum
     /// would be a fifth of the record. It needs one only once it has a TTL, so that the store can take the expired key
     /// out of the fingerprint.
-    has_sum: bool,
+    has_hash_sum: bool,
     /// How many cells are controls.
     controls: u8,
     /// How many cells there are, controls and tombstones included.
@@ -140,7 +140,7 @@ impl Header {
         Self {
             role,
             is_fold_candidate,
-            has_sum: flags & HAS_HASH_SUM != 0,
+            has_hash_sum: flags & HAS_HASH_SUM != 0,
             controls,
             count,
             live,
@@ -154,7 +154,7 @@ impl Header {
     fn bytes(self) -> [u8; Self::BYTES] {
         let flags = IS_TABLE
             | flag(IS_FOLD_CANDIDATE, self.is_fold_candidate)
-            | flag(HAS_HASH_SUM, self.has_sum)
+            | flag(HAS_HASH_SUM, self.has_hash_sum)
             | self.role as u8;
         let [cells_low, cells_high] = self.cell_bytes.to_le_bytes();
         let [writers_low, writers_high] = self.writer_bytes.to_le_bytes();
@@ -174,7 +174,7 @@ impl Header {
 
     #[inline]
     fn sum_bytes(self) -> usize {
-        usize::from(self.has_sum) * size_of::<u128>()
+        usize::from(self.has_hash_sum) * size_of::<u128>()
     }
 }
 

@@ -213,7 +213,7 @@ fn very_many_orphans_are_recorded_in_short_journal_pieces() {
     let mut output = Output::default();
     add_orphans(shard, 1..=80, 1 << 20, &mut output);
     let dots: Vec<_> = (1..=80).map(|seq| Dot { origin: Origin(9), seq }).collect();
-    shard.mark_orphans_adopted(&dots, &mut output);
+    shard.mark_orphans_applied(&dots, &mut output);
     let longest = output.append.pieces().map(<[u8]>::len).max().unwrap();
     assert!(longest < 3 << 20, "{longest} bytes");
     let (recovered, _) =

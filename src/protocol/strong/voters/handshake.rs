@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use super::Voters;
 use super::bootstrap::begin_group;
-use super::voter_recovery::lift_fence;
+use super::voter_recovery::lift_recovery_fence;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::stamp::Epoch;
@@ -224,7 +224,7 @@ fn adopt_ledger(cx: &mut Context<'_>, theirs: Ledger) {
         return;
     }
     let is_new_epoch = theirs.epoch > cx.state.epoch();
-    lift_fence(cx, &theirs);
+    lift_recovery_fence(cx, &theirs);
     if let Some(opened) = &theirs.opened {
         // `opened` describes the last strong epoch.
         cx.state.raise_lamport(opened.lamport);

@@ -299,7 +299,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
 
 /// Lets this member write again if it has fenced itself for a recovery that cannot succeed. That is so if a peer's
 /// ledger, `theirs`, lists a voter that this member did not know: the initiator was then not the only voter.
-pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
+pub(super) fn lift_recovery_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     let hard_state = &mut *cx.hard_state;
     // `fenced` is the epoch that this member waits for. In a mode switch that is the next epoch, whereas a recovery
     // skips at least one (`new_log_epoch`).

@@ -65,7 +65,7 @@ const SHRUNK_VOTERS: usize = 3;
 impl Voters {
     /// Whether this member has yet to become a working voter, or the voter set is changing. Stopping a voter is unsafe
     /// then, so the node does not report that it is ready.
-    pub(crate) fn owes_vote(&self, view: View<'_>) -> bool {
+    pub(crate) fn is_voter_setup_pending(&self, view: View<'_>) -> bool {
         let ledger = &view.hard_state.ledger;
 
         // There is nothing to wait for if no voters exist yet. The same goes for eventual mode without a quorum: the
@@ -560,7 +560,7 @@ pub(crate) fn has_vote(view: View<'_>) -> bool {
 /// Returns the voters that are down, if stopping this member would cost the cluster a quorum that it needs. That is so
 /// if no more of the other voters are up than down: for example, if of three voters this one and one other are up.
 /// Otherwise returns an empty list.
-pub(crate) fn absent_voters_needed(view: View<'_>) -> Vec<NodeId> {
+pub(crate) fn down_voters_if_vote_is_critical(view: View<'_>) -> Vec<NodeId> {
     let voter_set = &view.hard_state.ledger.voter_set;
     let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
     let (up, away): (Vec<_>, Vec<_>) =

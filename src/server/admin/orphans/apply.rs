@@ -157,7 +157,7 @@ impl Apply {
                 Some(Conflict::Counter) => skipped.push(Skipped::new(key, "counter")),
             }
         }
-        replica.lock().change(|shard, _, output| shard.mark_orphans_adopted(&applied_dots, output));
+        replica.lock().change(|shard, _, output| shard.mark_orphans_applied(&applied_dots, output));
         self.applied += applied_dots.len();
         let synced = replica.synced().await;
         synced.map_err(|error| format!("cannot record which orphans were applied: {error}"))?;
