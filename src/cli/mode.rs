@@ -16,7 +16,8 @@ use crate::protocol::operation::Mode;
 use crate::system::advice::quoted;
 use crate::text::counted;
 
-/// The timeout of a switch request. It exceeds the 70 s for which a node of a partitioned cluster waits for the shards.
+/// The timeout of a switch request. It exceeds the node's own wait, which is about 85 s on the slowest supported links,
+/// or 70 s for the shards of a partitioned cluster.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// How often the switch's progress is polled.

@@ -1,6 +1,7 @@
 //! The types that `net` shares with the layers above: configuration, events, statistics and errors.
 //!
-//! Every bound in [`Limits`] has a default that suits a LAN of ordinary machines.
+//! Invariants: these types are plain values, apart from the `Handler` callback and the `Emulation` handle in
+//! `NetConfig`. Every bound in [`Limits`] has a default that suits a LAN of ordinary machines.
 //!
 //! A *link* is the QUIC connection to one peer, and a *frame* is one message on a link. Each frame travels on a *lane*
 //! (`Lane`): a *push* carries a live write, an *exchange* is a sequence of related frames, and *talk* is pub/sub.

@@ -75,7 +75,7 @@ const PUSH_PRIORITY: i32 = 1;
 const URGENT_PRIORITY: i32 = 2;
 /// Pub/sub messages (`Lane::Talk`) have the lowest priority.
 const TALK_PRIORITY: i32 = -1;
-/// The id of the exchange that carries [`Lane::Talk`]. No other exchange has this id.
+/// The id of the exchange that carries [`Lane::Talk`]. Ordinary exchanges have random ids, and none ever has this one.
 const TALK_EXCHANGE: u64 = u64::MAX;
 
 /// The id of the exchange that carries the messages of `relay.rs`, from wire level 23. The server uses the two ids

@@ -39,6 +39,7 @@ impl Net {
         link: &Arc<Link>,
         peer_reports_link: bool,
     ) -> Result<bool, CloseReason> {
+        // Decide and insert under one lock, so that two concurrent handshakes with a peer cannot both find no link.
         let links = self.inner.links.write();
         if let Some(old) = links.get(&link.peer) {
             let is_alive = old.connection.close_reason().is_none() && old.run_id == link.run_id;

@@ -291,7 +291,8 @@ mod tests {
         }
     }
 
-    /// Each strategy reaches all 40 nodes, both by rounds alone and with eager pushes.
+    /// Each strategy reaches all 40 nodes, both by rounds alone and with eager pushes. That is far more nodes than the
+    /// fan-out, so the pushes must be relayed.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn every_strategy_reaches_all_nodes() {

@@ -159,8 +159,8 @@ impl Network {
         self.readings.get_mut(node).map(std::mem::take).unwrap_or_default()
     }
 
-    /// Connects all pairs, with connection number 1, and turns off their transport statistics (`readings`). It is used
-    /// only if all links have the same latency.
+    /// Connects all pairs, with connection number 1. It is used only if all links have the same, steady latency. They
+    /// therefore need no measuring, and this turns off their transport statistics (`readings`).
     pub(super) fn connect_all(&mut self) {
         self.readings.clear();
         self.pairs.fill(Pair { connection: 1, connected: true, stuck_since: None });

@@ -101,7 +101,8 @@ fn an_answer_before_the_sync_is_caught() {
     );
 }
 
-/// The flip-flop scenario: two nodes fail in turn and each continues alone, so each loses the other's writes.
+/// The flip-flop scenario: two nodes fail in turn and each continues alone, so each loses the other's writes. This is
+/// why f+1 nodes do not suffice to tolerate f failures.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn continuing_without_a_majority_is_caught() {

@@ -265,6 +265,8 @@ impl Session {
             executed += 1;
             batch.count(1);
             let flow = self.handle_request(shared, batch, arguments, replies, &mut last_command);
+            // Queue the messages now. After a script that has executed here, the batch still has the shard's lock, so
+            // its messages are queued before another event loop can execute a later write at that shard.
             if !self.published.is_empty() {
                 shared.outbox.add(&mut self.published);
                 self.has_published = true;

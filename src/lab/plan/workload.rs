@@ -91,7 +91,8 @@ impl Workload {
             .collect()
     }
 
-    /// Returns the value of write `index`: its number, followed by random printable characters.
+    /// Returns the value of write `index`: its number, followed by random printable characters, so that a compressor
+    /// can barely shorten it.
     pub fn value(&self, index: usize) -> Vec<u8> {
         crate::server::rpc::probe::value(self.seed, index, self.value_bytes)
     }

@@ -320,7 +320,8 @@ fn take_own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<Ow
 /// Returns the other members that a replica should replicate with.
 fn wanted_peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeSet<NodeId> {
     let me = shard.config().node;
-    // A replica may not vouch for its data if part of its journal is lost.
+    // A replica may not vouch for its data if part of its journal is lost, or while it resyncs. Both count as damaged
+    // here.
     let is_damaged = !shard.state().may(Duty::Vouch);
     // A delta is arriving (`progress`), or one has arrived completely (`deltas_filled`).
     let has_copy_begun = shard.progress().is_some() || shard.counters().deltas_filled > 0;

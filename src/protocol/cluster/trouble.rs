@@ -57,8 +57,8 @@ pub(crate) fn troubles(overview: &Overview, reports: &Reports) -> BTreeMap<Troub
     all
 }
 
-/// Whether no move or switch is running or due, every live node has the replicas that the table assigns to it, and no
-/// shard has a trouble.
+/// Whether no move or switch is running or due, every live node has this version of the table and the replicas that it
+/// assigns, and no shard has a trouble.
 pub(crate) fn is_at_rest(overview: &Overview, reports: &Reports) -> bool {
     overview.is_stable()
         && overview

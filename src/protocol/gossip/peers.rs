@@ -15,9 +15,10 @@
 //!
 //! So a writer sends about √n messages per write instead of n, or about 2√n if it is a hub itself.
 //!
-//! A hub collects writes for a short time, the *relay window*, and then sends one message per receiver. The default
-//! window is about the one-way delay of a link (a hop). So it delays a write by half a hop on average, and by one at
-//! most.
+//! A hub collects writes for a short time, the *relay window*, and then sends one message per receiver. Without that,
+//! the whole cluster would still send n messages per write. With about √n writes in a window, it sends about 2√n. The
+//! default window is about the one-way delay of a link (a hop). So it delays a write by half a hop on average, and by
+//! one at most.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

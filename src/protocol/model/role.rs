@@ -37,8 +37,9 @@
 //! key concurrently, both know of the expiry, so neither marker removes the other node's write (see `store::ends`).
 //!
 //! # Other cells
-//! When a fold drops origins, it replaces their counts by one *merged count* with their total. ARCHITECTURE.md calls
-//! that cell a sum. In this file, "sum" means the number in any count.
+//! When a fold drops origins in eventual mode, it replaces their counts by one *merged count* with their total. In
+//! strong mode it merges no cells (`Fold::merges_cells`). ARCHITECTURE.md calls a merged count a sum. In this file,
+//! "sum" means the number in any count.
 //!
 //! Reserved keys, which belong to the store and not to clients, have their own field formats, and no roles.
 //!
@@ -437,7 +438,9 @@ pub(crate) fn restart_count(cell: &mut CellWrite) {
     }
 }
 
-/// Whether a count has no start stamp. It then begins with its own write, so its sum includes no earlier increments.
+/// Whether a count has no start stamp. It then begins with its own write, and is treated as having no earlier version,
+/// which a join relies on. A count that a restore or an applied orphan has written anew may lack a start stamp too,
+/// although its sum includes earlier increments.
 pub(crate) fn is_first_count(content: &Content) -> bool {
     content.value().is_some_and(|value| value.len() == SUM_BYTES)
 }

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::msgpack;
 
-/// The upper bound of a link's `latency`, `jitter` and `queue`.
+/// The upper bound of a link's `latency`, `jitter` and `queue`. QUIC's default timers would not survive a slower link.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 /// The longest time in a partition's schedule. More than a day is assumed to be a typo.
 const SCHEDULE_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);

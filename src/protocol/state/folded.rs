@@ -79,9 +79,9 @@ impl Replicated {
         self.context().covers(theirs)
     }
 
-    /// Applies a fold. It merges the dropped origins' cells of each counter and of each set member, adds the marker to
-    /// the vector, and drops those origins. This replica must already have all dots of the fold's cut. The merged cells
-    /// and the marker are journaled atomically.
+    /// Applies a fold. A fold made in eventual mode first merges the dropped origins' cells of each counter and of each
+    /// set member. Every fold adds the marker to the vector, and drops those origins. This replica must already have
+    /// all dots of the fold's cut. The merged cells and the marker are journaled atomically.
     pub(crate) fn apply_fold(&mut self, fold: Fold, output: &mut Output) {
         let has_journal = self.has_journal();
         #[cfg(test)]

@@ -6,8 +6,9 @@
 //!
 //! A fold drops the origins that nobody writes under any more (`lifecycle::folding` has the protocol). In the store it
 //! has three effects:
-//! - `merge_dropped` merges those origins' counts and adds. For example, their counts 2, 3 and 4 of one counter become
-//!   one count of 9. Every replica has the same cells of those origins, so all compute the same result.
+//! - `merge_dropped` merges those origins' counts and adds, but only if the fold was made in eventual mode. For
+//!   example, their counts 2, 3 and 4 of one counter become one count of 9. Every replica has the same cells of those
+//!   origins, so all compute the same result.
 //! - `prune_seen` removes their dots from the cells' causal contexts.
 //! - `drop_obsolete_metadata` removes what the reserved keys still say about former members and earlier folds.
 //!

@@ -290,7 +290,8 @@ impl Receiving {
         }
     }
 
-    /// Whether `parked` is a consensus message with the same contents as one that is already parked.
+    /// Whether `parked` is a consensus message with the same contents as one that is already parked, so that parking it
+    /// too would add nothing.
     fn is_retransmission(&self, parked: &ParkedMessage) -> bool {
         let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
         let mut others =
@@ -395,9 +396,9 @@ impl Receiving {
         };
         match Part::received(name, assembled) {
             Some(part) => self.on_part_complete(now, &part, cache, actions),
-            // The bytes do not match the part's hash. If the part was striped, a forwarder may be at fault, so fetch
-            // all of it again from the source. Otherwise drop the source's messages that need it, and turn to another
-            // peer.
+            // The bytes do not match the part's checksum. If the part was striped, a forwarder may be at fault, so
+            // fetch all of it again from the source. Otherwise drop the source's messages that need it, and turn to
+            // another peer.
             None if is_striped => self.request_parts(source, &[name], actions),
             None => self.on_gone(now, source, &[name], actions),
         }

@@ -214,7 +214,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// Estimates the encoded size in bytes.
+    /// Estimates the encoded size in bytes. The estimate is meant to be a little too high rather than too low.
     pub fn bytes(&self) -> usize {
         let writes_bytes = |writes: &[Write]| writes.iter().map(Write::bytes).sum::<usize>();
         let digest_bytes = |digest: &Option<Digest>| {

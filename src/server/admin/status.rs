@@ -88,7 +88,7 @@ pub struct PeerStatus {
     pub state: PeerState,
     /// How long it has been in that state, in seconds.
     pub state_seconds: f64,
-    /// Whether it waits for a full copy: it is resyncing, or fetches this node's copy for a join.
+    /// Whether it waits for a full copy, and so sends no data: it is resyncing, or fetches this node's copy for a join.
     pub filling: bool,
     /// How many of the writes that this node holds it lacked in its last digest.
     pub behind_writes: Option<u64>,

@@ -29,7 +29,8 @@ use crate::system;
 const DISCOVERY_TIME: Duration = Duration::from_secs(3);
 
 /// How long a starting node delays requests while it looks for peers by mDNS, because their cluster may be in strong
-/// mode. It must exceed one second, because an mDNS responder answers at most once a second.
+/// mode. The wait ends early once a peer reports the mode. It must exceed one second, because an mDNS responder answers
+/// at most once a second.
 const DISCOVERY_STARTUP_WAIT: Duration = Duration::from_secs(2);
 
 /// How this build runs Lua scripts. Members compare it, to detect that their results might differ.

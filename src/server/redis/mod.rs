@@ -2,8 +2,8 @@
 //! histograms, and the subscriptions, addresses and health of the other nodes' listeners.
 //!
 //! A node does not cache those last three. Whenever a client asks, it queries all its linked peers (a *survey*). An
-//! answer therefore includes a subscription that was just confirmed elsewhere, a dead node leaves nothing stale, and
-//! nothing has to be refreshed. A peer that does not respond in time is left out.
+//! answer therefore includes a subscription that was just confirmed elsewhere, a dead node leaves nothing stale, and an
+//! idle cluster sends nothing to refresh them. A peer that does not respond in time is left out.
 //!
 //! Only the submodule `absent` remembers the peers' addresses. It needs them after their links are lost, to tell a dead
 //! peer from a network partition.

@@ -31,8 +31,8 @@ impl Sha {
     }
 }
 
-/// A timestamp that orders loads and flushes: milliseconds since 1970, but always greater than any such timestamp that
-/// the node has seen.
+/// A timestamp that orders loads and flushes: milliseconds since 1970, but always greater than the last flush that the
+/// node knows of, and no less than any such timestamp that the node has seen.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CacheTime(pub(crate) u64);
 

@@ -8,6 +8,9 @@
 //! would be three of five, and both sides would have a majority. So a member keeps resting after a restart, until it is
 //! linked with a majority of the members that do not rest.
 //!
+//! Two sides therefore never both have a majority: one side leaves a resting member out of its total only if the other
+//! side does not count that member among its own either.
+//!
 //! Source: Jajodia and Mutchler 1990, "Dynamic Voting Algorithms for Maintaining the Consistency of a
 //! Replicated Database".
 

@@ -39,8 +39,9 @@ const CELLS_MAX: usize = if cfg!(test) { 6 } else { 144 };
 const CONTENT_BYTES_PER_CELL: usize = 96;
 /// The bytes that a table may take for each cell, overhead included. This limit keeps offsets within 15 bits.
 const TABLE_BYTES_PER_CELL: usize = CONTENT_BYTES_PER_CELL + 48;
-/// The approximate size of a writer entry. Edits never remove such an entry, so `Editor::admits` refuses a table that
-/// has more of them than cells. The key is then packed anew, which drops the unused ones.
+/// The approximate size of a writer entry. Edits other than `put_only` leave unused entries in place, so
+/// `Editor::admits` refuses a table that has more entries than cells. The key is then packed anew, which drops the
+/// unused ones.
 const WRITER_BYTES: usize = 20;
 
 /// Edits a table in place. It maintains the counts in the header, and the caller maintains the hash sum.

@@ -26,7 +26,8 @@ use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::message::{Message, RoundId};
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// The most messages that wait for a sync. Further ones are dropped, as the network might drop them.
+/// The most messages that wait for a sync. Further ones are dropped, as the network might drop them, and the peers
+/// repeat their requests.
 const WAITING_MESSAGES_MAX: usize = 1_024;
 
 impl Log {

@@ -320,8 +320,8 @@ fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
 }
 
 /// Returns a warning if a switch to strong mode here could split the cluster, because the unreachable members could
-/// switch on their side too. There is no such risk once in strong mode, because only the side with a majority of the
-/// voters can continue the log.
+/// switch on their side too. There is no such risk once in strong mode, or in the control shard, because only the side
+/// with a majority of the voters can continue a running log.
 pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
     let (reachable, absent): (Vec<_>, Vec<_>) = (view.members_without(&[]).into_iter())
         .partition(|node| view.gossip.is_linked(view.state, *node));

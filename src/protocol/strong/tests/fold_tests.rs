@@ -1,9 +1,9 @@
 //! Tests of folding finished origins, on machines that restart, join briefly (*visitors*) and return after an absence.
 //!
 //! Every start gives a node a new origin. That adds an entry to the version vectors, and a cell to each counter that
-//! the node increments. A fold merges those cells of the finished origins into one sum, and replaces the origins in the
-//! vectors by one dot, the *fold marker*. A vector's `floor` is 0 until the first fold, so `floor() > 0` shows that a
-//! node has folded. No fold may lose or double a write.
+//! the node increments. A fold replaces the finished origins in the vectors by one dot, the *fold marker*. Only in
+//! eventual mode does it also merge their counter cells into one sum (`Fold::merges_cells`). A vector's `floor` is 0
+//! until the first fold, so `floor() > 0` shows that a node has folded. No fold may lose or double a write.
 //!
 //! A `Fleet` is a test cluster addressed by machine, and each machine runs one node. Most tests use the counter `n`.
 
@@ -347,8 +347,8 @@ fn a_left_out_members_collected_delete_survives() {
         });
         (0..2).for_each(|other| fleet.cluster.connect(2, other));
         fleet.settle();
-        // `rebuilds` counts machine 0's resyncs and joins. In eventual mode it needs one, as after any absence without
-        // a backlog. In strong mode it is a voter, and needs none.
+        // `rebuilds` counts machine 0's resyncs and joins. In eventual mode both sides join each other's copy, as after
+        // any absence without a backlog. In strong mode machine 0 is a voter, and a voter never joins a copy.
         assert_eq!(
             (fleet.read_number(0, "k"), fleet.shard(0).counters().rebuilds),
             (0, u64::from(!stays_strong)),

@@ -206,7 +206,7 @@ fn recovery_needs_every_active_member() {
 }
 
 /// The voter resyncs while a third member is down, so its recovery must wait. A write that only the voter holds
-/// survives, and the resync leaves no orphan.
+/// survives, because its journal is undamaged, and the resync leaves no orphan.
 #[test]
 fn the_voter_keeps_its_writes_if_it_resyncs_while_a_member_is_down() {
     for mode in [Mode::Strong, Mode::Eventual] {

@@ -305,7 +305,8 @@ impl Voters {
         } else if library_voters != voter_set {
             // The new set must have a quorum. If the library is busy with another change, the next poll retries.
             if can_decide {
-                // The first voter in the order becomes the primary.
+                // The first voter in the order becomes the primary, which drives the log until the next change takes
+                // effect.
                 let order = self.primary.order(cx.view());
                 cx.log.reconfigure(cx.now, &order);
             }
