@@ -2,10 +2,11 @@
 //!
 //! Only a snapshot frees the journal's space, but the snapshot must be written before the journal is deleted. If the
 //! journal filled the disk, the node could never free any space. So the journal leaves a *reserve* free: the snapshot's
-//! estimated size plus an eighth. The other unit here is a *margin*: a sixteenth of the disk, at most 32 MiB.
+//! estimated size plus an eighth. A *margin* is a sixteenth of the disk, at most 32 MiB.
 //!
 //! As free space shrinks, the following limits apply, so that deleting data still works when adding data no longer
-//! does:
+//! does. The journal's own growth normally ends at the second row. The last two rows apply if free space falls further
+//! anyway, as when another program fills the disk.
 //!
 //! | Free space | What happens |
 //! |---|---|
@@ -13,9 +14,6 @@
 //! | Below the reserve plus 1 margin | The journal stops until a snapshot has replaced it |
 //! | Below the reserve | A snapshot may not fit, so the journal goes on, to record deletes that shrink the data |
 //! | Below 1 margin | The journal stops. The margin has room for the snapshot of an emptied store. |
-//!
-//! The journal normally stops at the second row. Free space can still fall further, as when another program fills the
-//! disk.
 //!
 //! The journal grows by whole preallocated files, its *segments*. A usual segment might not fit between two of these
 //! limits, so near them the journal uses short segments.
@@ -69,9 +67,11 @@ pub(super) struct Reserve {
     is_running: AtomicBool,
     /// The total bytes of the records that were appended to the journal, whether or not they are on disk yet.
     appended: AtomicU64,
-    /// The most that `appended` and the reserve may add up to without a shortfall. It is the free space at the last
-    /// measurement, minus two margins. The appended bytes that were on disk by then are added back, because the
-    /// measurement and `appended` both count them.
+    /// There is a shortfall if `appended + reserve > budget`. Each measurement of the disk sets `budget = free +
+    /// appended_on_disk - 2 * margin`, where `free` includes what a running snapshot has written.
+    ///
+    /// `appended_on_disk` is the part of `appended` that was on disk at the measurement. Those bytes have already
+    /// reduced `free`, so without this term they would count twice.
     budget: Budget,
 }
 
@@ -160,10 +160,11 @@ impl Reserve {
     ) -> io::Result<usize> {
         let (long, short) = (bytes_min.max(usual), bytes_min.max(usual / SHORT_SEGMENT_DIVISOR));
         let Some(space) = space else { return Ok(long) };
-        // The snapshot after a gap may be much larger than the files that it replaces, and so free little space. A long
-        // segment must then also leave a reserve for the snapshot after that one.
+        // After a gap, a long segment must leave room for two snapshots. The first may be much larger than the files
+        // that it replaces, and so free little space for the second.
         let next_reserve = if purpose == Purpose::CatchingUp { self.reserved_bytes() } else { 0 };
-        // Space is ample if this segment and a usual one after it still leave two more margins.
+        // Space is ample if the journal could grow by this segment, a usual one after it, `next_reserve` and two
+        // margins. These margins come on top of what `admits` itself keeps free.
         let ample_bytes = ((long + usual) as u64 + 2 * space.margin).saturating_add(next_reserve);
         if self.admits(space, purpose, ample_bytes) {
             Ok(long)
@@ -190,10 +191,14 @@ impl Reserve {
             // Less than the reserve is free already, so leave only the last margin free.
             free >= bytes_with_margin
         } else if self.is_running.load(Relaxed) {
-            // Two conditions apply while a snapshot runs. First, the journal must leave that snapshot its reserve.
-            // Second, the new segment remains after the snapshot has deleted the older files, and a reserve and a
-            // margin must be free then, for the next snapshot. The second condition is waived if less than a reserve
-            // would be free even without the segment.
+            // While a snapshot runs, the new segment must leave room for two snapshots:
+            //
+            // 1. The running one: `free - bytes >= reserve`.
+            // 2. The next one: `free_after_snapshot - bytes >= reserve + margin`. The running snapshot deletes only the
+            //    older files, so the new segment still takes up space afterwards.
+            //
+            // The second condition is waived if `free_after_snapshot < reserve`, because the next snapshot would then
+            // lack its reserve even without the new segment.
             let free_after_snapshot =
                 (free - reserved_bytes).saturating_add(self.replaced.load(Relaxed));
             free - reserved_bytes >= bytes
@@ -280,7 +285,7 @@ mod tests {
             [Some(160), Some(10), Some(10), None]
         );
         assert_eq!(bytes(Purpose::Snapshot, 419), Some(10));
-        // While catching up, a usual segment needs 1,100 bytes: the estimate, the reserve, 2 margins and two segments.
+        // After a gap, a usual segment needs 1,100 bytes: the estimate, the reserve, 2 margins and two segments.
         assert_eq!([1_100, 1_099].map(|it| bytes(Purpose::CatchingUp, it)), [Some(160), Some(10)]);
     }
 

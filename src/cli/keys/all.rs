@@ -32,8 +32,8 @@ struct Replica {
     /// How this copy compares with the newest one:
     ///
     /// - `same` or `differs`;
-    /// - `trailing`: in strong mode, it differs only because the key keeps changing. The node polled again, and this
-    ///   copy had by then caught up with the newest one of the first poll;
+    /// - `trailing`: in strong mode, this copy was only behind, because the key keeps changing. A second poll showed
+    ///   that it had caught up with the newest copy of the first poll;
     /// - `unsure`: the previews are equal but incomplete, and a copy has no fingerprint, which wire level 26 adds;
     /// - `silent`: the replica did not answer.
     state: String,

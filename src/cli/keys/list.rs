@@ -79,8 +79,8 @@ fn print_values(connection: &mut Connection, keys: &[Vec<u8>], is_json: bool) ->
     Ok(())
 }
 
-/// Returns the command that reads a whole value of this type, like `listing::read_whole`. For `Kind::Other`, which has
-/// no value to show, it only asks for the type.
+/// Returns the command that reads a whole value of this type, like `listing::read_whole`. For a stream (`Kind::Other`),
+/// whose entries are not shown, it only asks for the type.
 fn read_whole(kind: Kind, key: &[u8]) -> Cmd {
     match kind {
         Kind::Text => command("GET", key),

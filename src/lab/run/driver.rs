@@ -61,9 +61,9 @@ pub(in crate::lab) async fn measure(
 
     let first_shard = &placement.shards[0];
     let first_primary = first_shard.primary(testbed).unwrap_or(first_shard.replicas[0]);
-    // Network profiles, charts and exports call the primary at the start of the load node 0, while in the testbed it
-    // may be any node. If it is the testbed's node 2, this list is `[2, 1, 0, 3, …]`. A swap is its own inverse, so the
-    // list converts node numbers in both directions.
+    // Any node of the testbed may be the primary when the load starts. Network profiles, charts and exports always give
+    // that node index 0, which the results label `n1`. So swap the two indexes: if the primary is the testbed's node 2,
+    // this list is `[2, 1, 0, 3, …]`. A swap is its own inverse, so the list converts in both directions.
     let mut profile_numbers: Vec<_> = (0..testbed.size()).collect();
     profile_numbers.swap(0, first_primary);
     let down = nodes_down(point, run_state, &placement);
@@ -130,7 +130,9 @@ pub(in crate::lab) async fn measure(
     let voters = Some(first_shard.voters.len()).filter(|count| *count > 0);
     run.detail.measures.voters = voters;
     run.detail.measures.voters_down = voters.and(Some(voters_down));
-    // A point has a `shape` only if the experiment compares layouts.
+    // Only an experiment that compares layouts gives its points a `shape`: the numbers of shards and replicas. Unlike
+    // `point.layout()`, a shape can also describe an unpartitioned cluster. The `Footprint` in `detail.layout` is that
+    // shape with the run's memory use, traffic and tolerated failures.
     run.detail.layout = point.shape.map(|shape| {
         Footprint::of_run(
             shape,
@@ -145,7 +147,7 @@ pub(in crate::lab) async fn measure(
     if load_has_reads {
         record_reads(&answered_reads, point, run_state, costs, &mut run);
     }
-    // The `joiner` is a node that was absent during the load.
+    // If the experiment kept a node (the `joiner`) absent during the load, measure how it catches up.
     if point.conditions.joiner.is_some() {
         measure_catch_up(testbed, point, &mut run).await?;
     }
@@ -203,7 +205,8 @@ async fn prepare_for_load(clients: &Clients<'_, impl Testbed>) -> Result<(), Run
         poll_until(testbed, deadline, || replicas_agree(testbed, placement).then_some(())).await;
         if joiner == Joiner::Returning {
             if point.has_late_joiner {
-                // The last node has not been started yet. It must join the cluster once, so that it can return later.
+                // The cluster was formed without the last node, which has not been started yet. It must join the
+                // cluster once, so that it can return later.
                 testbed.start(last_node).await?;
                 let joined = || Placement::read(testbed).filter(|it| replicas_agree(testbed, it));
                 poll_until(testbed, FORMING_TIME_MAX, joined).await.ok_or(RunError::NotLoaded)?;
@@ -255,7 +258,7 @@ pub(in crate::lab) async fn poll_until<T>(
 /// Whether the running replicas of each shard have the same writes and data, and none of them is resyncing.
 fn replicas_agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     placement.shards.iter().all(|shard| {
-        // `is_filling` means resyncing.
+        // A replica that is resyncing (`is_filling`) yields `None`, which counts as disagreement.
         let summary = |replica: &Shard, _| (!replica.is_filling()).then(|| replica.summary());
         let mut summaries =
             shard.replicas.iter().filter_map(|node| hosts.with_shard(*node, shard.id, summary));
@@ -308,11 +311,13 @@ fn drop_stranded_writes(
     stranded
 }
 
-/// Evaluates each shard on its own replicas, and returns the results by shard.
+/// Evaluates each shard on its own replicas, and returns the results by shard. There are three cases:
 ///
-/// For a partitioned cluster, this also stores the combined result in `observed`. For an unpartitioned one it stores
-/// only the nodes' final states there, which `Run::new` evaluates later. The returned list is then needed only to
-/// compare layouts, and is otherwise empty.
+/// - Partitioned: returns one result per shard, and stores their combination in `observed`.
+/// - Unpartitioned, in an experiment that compares layouts: returns the only shard's result, for that comparison.
+/// - Unpartitioned otherwise: returns an empty list.
+///
+/// In both unpartitioned cases, `observed` gets only the nodes' final states, which `Run::new` evaluates later.
 fn evaluate_shards(
     hosts: &impl Hosts,
     point: &Point,
@@ -407,7 +412,8 @@ fn record_reads(
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
     let served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
     let client_count = result.writes + run_state.reads.len();
-    // The field's name calls one client's operations a "pair", even if the client only writes or only reads.
+    // This is the percentage of clients that were served in time. Despite the word "pairs" in the field's name, a
+    // client that only writes or only reads counts too.
     measures.pairs_available_percent =
         Some(rounded(100.0 * served as f64 / client_count.max(1) as f64));
     // The remaining figures are reported only by experiments that measure reads.

@@ -27,13 +27,14 @@ pub(crate) struct Context {
     pub(crate) is_full: bool,
     /// In a partitioned cluster, the first and last hash slot that the task may touch.
     pub(crate) slots: Option<(u16, u16)>,
-    /// The wire level whose behaviour commands and scripts follow in strong mode; `None` stands for 21. It is the level
-    /// at which the task entered the log, if its encoding carries that. Voters raise it to at least the level at which
-    /// the strong epoch began.
+    /// The wire level whose behaviour commands and scripts follow in strong mode. Voters use the higher of two levels:
+    /// that at which the task entered the log, and that at which the strong epoch began. Not every encoding of a task
+    /// carries its level, and `None` stands for level 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<u8>,
-    /// Whether the task is part of an import or restore. It then chooses its cells so that importing the same key at
-    /// two nodes merges into one value. From wire level 26.
+    /// Whether the task is part of an import or restore. Importing the same key at two nodes must merge into one value.
+    /// So the positions of a list's elements then do not depend on the writer, and restoring an absent key writes no
+    /// tombstone for the whole key. From wire level 26.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_copy: bool,
     /// The time from which relative TTLs count, as chosen by the voter that proposed the task's log entry. In strong

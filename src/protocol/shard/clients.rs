@@ -6,9 +6,14 @@
 //!
 //! A `Moment` is the wall time and the random seed (`dice`) with which a task executes.
 //!
-//! The shard may delay pushes in order to batch them. Before a write, `restore_held_pushes` moves the delayed pushes
-//! back into the output, so that the write's push can join them. After a write, `is_unsettled` makes `Shard::finish`
-//! call `settle`, in which the other components react to it.
+//! The shard may delay pushes in order to batch them. So `write_locally`, `queue` and `evict` first call
+//! `restore_held_pushes`, which moves the delayed pushes back into the output, where a new write's push can join them.
+//!
+//! `write_locally` and `evict` also set `is_unsettled`. `Shard::finish` then calls `settle`, which does the work that
+//! follows a write: for example, it schedules tombstone collection and expiry, and wakes blocked clients.
+//!
+//! `Shard::restore`, which writes the keys of a backup, neither moves the delayed pushes back nor sets `is_unsettled`.
+//! It sets the output's next wake time itself.
 
 use std::collections::VecDeque;
 
@@ -52,6 +57,7 @@ impl Shard {
     ) -> Option<Outcome> {
         let Submission { token, task, moment, accepts_stale, ticket, .. } = submission;
         self.state.set_now(now);
+        // A halted replica serves no task, not even a stale read. It refuses them as if it had no quorum.
         if self.halted().is_some() {
             return Some(Outcome::failed(Refusal::NoQuorum));
         }
@@ -167,7 +173,7 @@ impl Shard {
     }
 
     /// Updates this replica with the node's memory limit, eviction policy and usage. `own` is this replica's part of
-    /// the usage. It is subtracted, which leaves the usage of the node's other replicas.
+    /// the usage, so the node's other replicas use `budget.usage` minus `own`.
     pub(crate) fn apply_budget(&mut self, budget: &Budget, own: Usage) {
         self.state.apply_budget(budget.limit, budget.usage.bytes - own.bytes, budget.can_evict());
         self.state.set_other_logs(budget.usage.other_logs(own));
@@ -236,7 +242,9 @@ impl Shard {
         }
     }
 
-    /// Submits an internal step, for which no client waits. It goes to `strong` in both modes.
+    /// Submits an internal step, for which no client waits. It goes to `strong` in both modes, because `strong` routes
+    /// a call by the service state. If this replica executes requests on its own copy, as in eventual mode, `strong`
+    /// runs the step there at once.
     fn submit_internal(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
         // The step only frees memory, so it must run even if the node is full.
         let is_full = false;
@@ -272,9 +280,11 @@ impl Shard {
     /// adds the results to `counts`. The queue must be in the order of [`cells`](crate::protocol::restore::cells).
     ///
     /// # Errors
-    /// If the replica does not execute writes by itself now, as in strong mode, or if it cannot write a cell that it
-    /// lacks. In the latter case, earlier keys are restored and counted. The failing key is removed from the queue, and
-    /// may be partly restored if it has many cells.
+    /// `RestoreRefused::Strong` if the replica does not execute writes by itself now. That is so in strong mode, but
+    /// also while the replica makes requests wait in eventual mode.
+    ///
+    /// Another error if it cannot write a cell that it lacks. Earlier keys are then restored and counted. The failing
+    /// key is removed from the queue, and may be partly restored if it has many cells.
     pub fn restore(
         &mut self,
         now: Time,
@@ -322,8 +332,8 @@ impl Shard {
         self.state.take_touched()
     }
 
-    /// Returns the shard's wall time. It is an upper bound on the expiry times of the keys that the shard has reported
-    /// as expired.
+    /// Every key that the shard has reported as expired had a deadline at or before the returned time, which is the
+    /// shard's wall time.
     pub(crate) fn expired_until(&self) -> WallTime {
         self.state.wall()
     }

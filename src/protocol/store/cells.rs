@@ -1,9 +1,9 @@
 //! The cells of one key, other than its whole-key cell, with lookup by name, by dot and in sorted order.
 //!
-//! A cell's *name* is its field, and a cell is *live* unless it is a tombstone. A key stores its cells in one of two
-//! forms:
+//! A cell's *name* is its field, and a cell is *live* unless it is a tombstone. An unpacked key, one that is not
+//! encoded as a single byte string (`record`), stores its cells in one of two forms:
 //!
-//! - A *small* key (`Form::Few`) has one vector, sorted by name. Most keys are small.
+//! - A *small* key (`Form::Few`) has one vector, sorted by name. Most unpacked keys are small.
 //! - A *large* key (`Form::Many`) gives each cell a *place*: an index that stays the same when other cells are inserted
 //!   or removed. A hash table maps names to places, and the store's dot index (`index`) maps dots to places. A write
 //!   therefore has no sort order to update, unless a read has built one (`orders`). List elements are the exception.
@@ -73,8 +73,8 @@ struct Many {
     orders: Orders,
 }
 
-/// The position of a cell: its index in the sorted vector, or its place in a large key. It is valid until a cell is
-/// added or removed.
+/// The position of a cell: its index in a small key's sorted vector, or its place in a large key. In a small key,
+/// adding or removing a cell shifts the indexes, so rely on a position only until then.
 #[derive(Clone, Copy)]
 pub(super) struct CellPosition(usize);
 
@@ -422,9 +422,11 @@ impl Cells {
         }
     }
 
-    /// Frees memory after removals. Returns whether the cells have new places, which the caller must write to the dot
-    /// index. A large key returns to the sorted-vector form if it has few cells left, or if `may_pack` says that it is
-    /// small enough for a packed record.
+    /// Frees memory after removals. A large key returns to the sorted-vector form if it has few cells left, or if
+    /// `may_pack` says that it is small enough for a packed record.
+    ///
+    /// Returns true if the key stays large and its cells have new places, which the caller must write to the dot index.
+    /// Returns false for a key that has become small, because a small key has no places.
     pub(super) fn compact(&mut self, may_pack: bool) -> bool {
         let cells = self.len();
         let Form::Many(many) = &mut self.0 else { return false };

@@ -12,14 +12,14 @@
 //!   supersedes, the key's older cells. So does an *end marker*, which records that the key expired (`ends`).
 //! - A *reserved* key (`Key::is_reserved`) stores the shard's own metadata. Its cells are like any others, but clients
 //!   never see it: key counts and scans leave it out.
-//! - A *version* is one write to a cell. Its *causal context* is the dots of the versions that its writer had seen, and
-//!   of those that it has beaten at this replica (`version`). Two versions *conflict* if neither writer had seen the
-//!   other.
+//! - A *version* is one write to a cell. Its *causal context* (`version`) has two parts. `seen` is the dots of the
+//!   versions that its writer had seen. The *absorbed* dots are those of the versions that it has beaten at this
+//!   replica. Two versions *conflict* if neither writer had seen the other.
 //! - A cell is *displaced* when a merge replaces or covers it. A tombstone is *collected* when it is removed for good,
 //!   and an expired key is *purged* when its cells are.
-//! - A small key is normally *packed* into one byte string (`record`). Any other key is *unpacked* (`entry`), and so is
-//!   a reserved key or one with values of several types. A *large* key is an unpacked one with so many cells that it
-//!   has its own hash table (`cells`).
+//! - A key with little data is normally *packed* into one byte string (`record`). Any other key is *unpacked*
+//!   (`entry`), and so is a reserved key or one with values of several types. An unpacked key is either *small*, with
+//!   its cells in one sorted vector, or *large*, with so many cells that it has its own hash table (`cells`).
 //!
 //! Invariants:
 //! - A cell with a field is stored only while its stamp is not below that of the whole-key cell.
@@ -160,8 +160,9 @@ pub struct Loser {
 pub enum Merged {
     /// The new version is now stored.
     Won {
-        /// The versions that it replaced although its writer had not seen them. If there are none, this may instead
-        /// have one cell that conflicts with the new version but remains stored, such as a concurrent TTL.
+        /// The versions that conflict with the new one. Normally they have lost: it replaced them although its writer
+        /// had not seen them. If there are none of those, this may instead have one conflicting cell that has not lost
+        /// and remains stored, such as a concurrent TTL.
         lost: Vec<Loser>,
     },
     /// The new version is stored, but as a tombstone, because the key has expired and its end marker covers the
@@ -206,8 +207,9 @@ struct Indexes {
     reserved_fingerprint: Fingerprint,
     /// The TTL index.
     deadlines: Deadlines,
-    /// For each member, the time up to which it has declared that keys have expired at all members. Each member
-    /// publishes that time in its *claim*, a cell of a reserved key, and this map caches it by that cell's field.
+    /// Each member's *expiry watermark*: the time up to which, as that member has declared, keys have expired at all
+    /// members. A member publishes its watermark in a cell of a reserved key, called its *claim*. This map caches the
+    /// watermarks by the fields of those cells.
     expiry_watermarks: BTreeMap<Field, WallTime>,
     /// The asynchronous flushes in progress.
     flush_marks: FlushMarks,
@@ -218,9 +220,9 @@ struct Indexes {
     /// Conflict detection normally assumes that a writer had seen all writes of earlier epochs. Late writes are the
     /// exception: they are from an earlier epoch, but the cluster wrote on without them.
     late: Option<VersionVector>,
-    /// The former content of `late`, once this replica has released those writes for gossip to spread in eventual mode.
-    /// Peers get them only gradually, so they remain an exception: a write of this epoch has seen them only if its
-    /// causal context lists them.
+    /// The dots of this replica's late writes that gossip is now spreading in eventual mode. They move here from `late`
+    /// when the replica releases them. Peers get them only gradually, so they remain an exception: a write of this
+    /// epoch has seen them only if its causal context lists them.
     released_late: Option<VersionVector>,
     /// What this replica knows about concurrency beyond the causal contexts, such as which cells it wrote itself.
     causality: LocalCausality,
@@ -238,8 +240,8 @@ struct Indexes {
     bytes: usize,
     /// The dots of the cells that recent merges have replaced or covered.
     displaced: Vec<Dot>,
-    /// Keys that a fold could shrink. They may have one cell per origin for the same thing: counts of one counter, or
-    /// adds of one set member.
+    /// Keys that a fold could shrink by merging the cells of several origins. A counter has one count for each origin
+    /// that incremented it, and a set member has one add for each origin that added it.
     foldable_keys: BTreeSet<Slot>,
     /// The cells of large keys that were replaced or deleted. Freeing them at once would block the shard, so they are
     /// freed a little at a time.
@@ -335,7 +337,8 @@ impl Store {
         entry.view().cells().filter(CellView::is_live).map(|cell| cell.dot()).collect()
     }
 
-    /// Returns the number of clients' keys that have a value, including expired keys that are not purged yet.
+    /// Returns the number of clients' keys that have a value. It includes expired keys that are not purged yet, and
+    /// keys that an asynchronous flush has hidden but not deleted yet (`flushed`).
     pub fn keys_live(&self) -> usize {
         self.indexes.keys_live[..DATABASES].iter().sum()
     }
@@ -490,8 +493,9 @@ impl Store {
             self.reload_marks();
         }
 
-        // In a large key, `find_conflict` leaves the search to `find_own_conflict`. That call and `capture_stored_pair`
-        // look the key up again, so they can run only now that it is unlocked.
+        // In a large key, `find_conflict` leaves the search to `find_own_conflict`, which needs to check only the cells
+        // that this replica wrote. That call and `capture_stored_pair` look the key up again, so they can run only now
+        // that it is unlocked.
         let conflicting = match search {
             ConflictSearch::Done(conflicting) => conflicting,
             ConflictSearch::AmongOwn => self.find_own_conflict(key, field, stamp),
@@ -528,8 +532,8 @@ impl Store {
         )
     }
 
-    /// Whether a stored cell outranks this version: the version would lose to it or, if it is a whole-key write, any
-    /// cell of the key has a greater stamp.
+    /// Whether the given version is outranked by a stored cell. For a cell with a field, this is the same as
+    /// `would_lose`. A whole-key write is outranked if any cell of the key has a greater stamp.
     pub(super) fn outranks(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         if cell.field.is_whole_key() {
             self.greatest_stamp(&cell.key) > Some(stamp)
@@ -542,8 +546,8 @@ impl Store {
         self.map.get(key)?.view().cells().map(|cell| cell.stamp()).max()
     }
 
-    /// Restores a cell that [`Store::export_cells`] has returned. Its `known` dots are the versions that it had beaten.
-    /// `is_last` is as for `merge_cell`.
+    /// Restores a cell that [`Store::export_cells`] has returned. `known` has its absorbed dots: the versions that it
+    /// had beaten. `is_last` is as for `merge_cell`.
     pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
         let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
         let (new, in_place) = (NewCell { stamp, seq, content, seen }, true);

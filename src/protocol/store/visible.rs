@@ -182,13 +182,14 @@ impl<'a> VisibleKey<'a> {
     /// Returns the time to record in the *end marker* when a write recreates this expired key.
     ///
     /// An end marker is a cell that says that the key expired at that time. It must supersede the key's old cells, but
-    /// not the writes of other nodes that recreate the key concurrently. To tell them apart, each cell records the time
-    /// up to which its writer knew of the key's expiries (`expired_until`). A marker supersedes only cells for which
-    /// that time is below its own.
+    /// not the writes of other nodes that recreate the key concurrently. To tell them apart, each cell records the
+    /// latest expiry of this key that its writer knew of (`expired_until`). A marker supersedes only the cells whose
+    /// `expired_until` is below the marker's time, because their writers did not know of this expiry.
     ///
-    /// Normally the marker's time is the key's deadline. But an old cell's `expired_until` may be as late or later, if
-    /// its writer's clock was ahead. The cell would then survive, so the time is raised just above the greatest such
-    /// value. Tombstones are ignored here, because replicas collect them at different times.
+    /// Normally the marker's time is the key's deadline, say 100. But if a writer's clock was ahead, an old cell may
+    /// have an `expired_until` of 100 or more, say 120, and would survive that marker. So the marker's time is raised
+    /// just above the greatest `expired_until`, here to 121. Tombstones are ignored in this, because replicas collect
+    /// them at different times.
     pub(in crate::protocol) fn end_marker_time(&self) -> WallTime {
         let cells = self.leftover.into_iter().flat_map(View::cells).filter(CellView::is_live);
         let known_until = cells.map(|cell| {
@@ -200,7 +201,8 @@ impl<'a> VisibleKey<'a> {
         after_known.max(self.leftover_deadline()).unwrap_or_default()
     }
 
-    /// Returns the number that `WATCH` compares. It changes whenever the visible cells do.
+    /// Returns the hash that `WATCH` compares, or 0 if the key is not visible. It changes whenever the visible cells
+    /// do.
     pub(in crate::protocol) fn version(&self) -> u64 {
         let Some(entry) = self.entry else { return 0 };
         let add = |sum: u64, cell: CellView<'_>| sum.wrapping_add(cell.as_cell_ref().watch_hash());
@@ -305,13 +307,15 @@ impl<'a> VisibleKey<'a> {
         )
     }
 
-    /// Returns the sum of an origin's increments, and the stamp at which the origin began to add up that sum.
+    /// Returns an origin's count: the sum of its increments, and the stamp at which that count started
+    /// (`role::count_start`).
     pub(in crate::protocol) fn count(&self, origin: Origin) -> Option<(i64, Stamp)> {
         let (value, stamp) = self.cell(&role::count_name(origin))?;
         Some((role::count_sum(value), role::count_start(value, stamp)))
     }
 
-    /// The value of a field of a hash, or the bytes of a score.
+    /// The value of the live cell with this field, in a key of any type: for example a hash field's value, the bytes of
+    /// a score, or a part of a stream.
     pub(in crate::protocol) fn value(&self, field: &[u8]) -> Option<&'a [u8]> {
         self.entry?.cell(field)?.value()
     }
@@ -449,7 +453,8 @@ impl<'a> VisibleKey<'a> {
             && self.entry.and_then(|it| it.greatest_stamp(Kind::Other)) > Some(stamp)
     }
 
-    /// Iterates over the list's elements in order. Skipping from either end is cheap.
+    /// Iterates over a list's elements in order, without the elements of other types. Skipping from either end is
+    /// cheap.
     pub(in crate::protocol) fn elements(
         &self,
     ) -> impl DoubleEndedIterator<Item = (ListPosition, &'a [u8])> + use<'a> {

@@ -22,8 +22,7 @@ const IDLE_BYTES_MAX: usize = 48 << 20;
 
 /// The size limit for idle parts under `--max-memory`: a sixteenth of it, but at least 4 MiB.
 const IDLE_MEMORY_FRACTION: Share = Share { divisor: 16, bytes_min: 4 << 20 };
-/// If parts are large, that limit is raised so that the largest idle part would fit this many times. It never exceeds
-/// `IDLE_BYTES_MAX`.
+/// The size limit for idle parts is at least this many times the largest idle part, but never exceeds `IDLE_BYTES_MAX`.
 const IDLE_PARTS_MIN: usize = 3;
 
 /// An insert first sweeps the cache if the parts added since the last sweep fill `1 / SWEEP_DIVISOR` of the size limit.

@@ -32,7 +32,8 @@ const ENTRY_BYTES_MIN: usize = 768;
 /// A value is first searched for by this many leading bytes, which is cheaper than a search for all of it.
 const SEARCH_PREFIX_BYTES: usize = 32;
 
-/// What the sender must know about a queued message in order to report it as pending or to withdraw it.
+/// What a queued message carries. The sender needs to know that in order to report the message as pending, or to
+/// withdraw it.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Subject {
     #[default]

@@ -121,8 +121,9 @@ fn polling_does_not_starve_the_timers() {
     }
 }
 
-/// The dashboard shows a received delta as having no effect unless the receiver's next timeline entry is a
-/// `Note::Reached`. So that entry must directly follow the `Note::Received`, with the same time.
+/// A `Note::Reached` is the timeline entry that says that a replica's position (here its version vector) has changed.
+/// The dashboard shows a received delta as having no effect unless the receiver's next entry is such a note. So it must
+/// directly follow the `Note::Received`, with the same time.
 #[test]
 fn a_receipt_is_recorded_together_with_its_effect() {
     let (first, second) = start_pair();
@@ -181,8 +182,8 @@ fn loading_and_resyncing_are_read_without_the_lock() {
     drop(guard);
 }
 
-/// An empty node links with any cluster that has its secret and name. The network layer must learn of the first write
-/// at once.
+/// An empty node links with any cluster that has its secret and name, but a node with data does not. So the network
+/// layer must learn of the first write at once.
 #[test]
 fn a_node_stops_being_empty_with_its_first_write() {
     let (first, second) = start_pair();

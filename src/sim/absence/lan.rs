@@ -2,8 +2,8 @@
 //! handles.
 //!
 //! Each node is at a numbered *place*, and reaches only the nodes at the same place. The *servers* stay at the place
-//! called the *office*. The *laptops* leave it and return. A *history* is one run: a sequence of commands, moves
-//! between places, restarts and mode switches.
+//! called the *office*. The *laptops* leave it and return. A *run* is a sequence of commands, moves between places,
+//! restarts and mode switches.
 //!
 //! Three checkers observe the steps: `Oracle`, `Losses` and `Progress`. A failed check is called a *fault*.
 
@@ -74,13 +74,13 @@ const CONVERGENCE_POLLS_MAX: usize = 300;
 /// The cluster counts as converged once this many polls in a row find the nodes equal and nothing pending.
 const SETTLED_POLLS: usize = 4;
 
-/// The settings of a history.
+/// The settings of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Conditions {
     pub(super) seed: u64,
     pub(super) laptops: usize,
     pub(super) clock: Clock,
-    /// `--backlog-size`; `None` is the default, which no history fills.
+    /// `--backlog-size`; `None` is the default, which no run fills.
     pub(super) backlog: Option<usize>,
     /// The shards and replicas of a partitioned cluster, or `None` for an unpartitioned one.
     pub(super) layout: Option<Layout>,
@@ -118,8 +118,8 @@ impl Default for Conditions {
     }
 }
 
-/// The cluster and its checkers. Virtual time stops at the first failed check, which the oracle stores. It also stops
-/// when the two halves of a split cluster meet; see `is_split`.
+/// The whole cluster, at all places, and its checkers. Virtual time stops at the first failed check, which the oracle
+/// stores. It also stops when the two halves of a split cluster meet; see `is_split`.
 pub(super) struct Lan {
     pub(super) world: World,
     conditions: Conditions,
@@ -141,11 +141,11 @@ pub(super) struct Lan {
     result: Verdict,
     /// The nodes with an index below this must have [`SENTINEL_KEY`] after every step. 0 turns the check off.
     sentinel_holders: usize,
-    /// Whether some node showed its operator a warning that the cluster might split, at a time when `retire_others` was
-    /// called on it.
+    /// Whether any node was warning its operator of a possible split when `retire_others` made it retire the others.
     has_warned_of_split: bool,
     /// Whether the cluster has split into two strong clusters, which cannot merge, and these have met. That can happen
-    /// after the two sides of a partition have retired each other. The history then ends with `check_and_end_split`.
+    /// after the two sides of a network partition have retired each other. The run then ends with
+    /// `check_and_end_split`.
     pub(super) is_split: bool,
     #[cfg(test)]
     pub(super) conflict_observer: super::conflicts_tests::ConflictObserver,
@@ -174,7 +174,8 @@ impl Lan {
             #[cfg(test)]
             conflict_observer: Default::default(),
         };
-        // A limited backlog may overflow, and replicas may then drop tombstones that an absent member still needs.
+        // A limited backlog may overflow, and replicas may then drop tombstones that an absent member still needs. Tell
+        // the oracle not to count that as a fault.
         lan.oracle.may_forget = backlog.is_some();
         lan.trace(&format!("{conditions:?}"));
         lan.advance(4 * SECOND);
@@ -209,7 +210,8 @@ impl Lan {
             retire_after,
             durability,
             delta_bytes_max: chunk_bytes,
-            // The cluster starts in eventual mode. `is_judged` is only for runs that stay in strong mode throughout.
+            // The cluster starts in eventual mode (`starts: false`). The linearizability check (`is_judged`) is off,
+            // because it applies only to runs that stay in strong mode throughout.
             strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
             ..Settings::default()
         };
@@ -222,6 +224,7 @@ impl Lan {
             settings,
             Wires::Uniform(Arc::new(link)),
         );
+        // A connection times out once its link has been cut for a second.
         let plan = Plan { detection: SECOND, ..plan };
         let setup = Setup {
             layout,
@@ -287,12 +290,13 @@ impl Lan {
         result.steps += 1;
         #[cfg(test)]
         self.conflict_observer.observe(world, node);
-        // `frames` is the length of the node's journal. If it has grown, the step may have written.
+        // If the step has appended frames to the node's journal, they may contain new writes.
         if world.frames(node) > frames_before {
             oracle.observe_writes(world, node, frames_before);
             losses.observe_origins(world, node);
         }
-        // Record which writes this node has seen, for the pending requests of the clients that can reach it.
+        // A pending request may be served by a node that its client's node can reach. The oracle checks the reply
+        // against the states that such nodes had meanwhile, so record which writes this node has seen by now.
         oracle.observe_views(world, node, |client_node| places[client_node] == places[node]);
         self.observe_events(node);
         self.observe_replies();
@@ -303,6 +307,9 @@ impl Lan {
     }
 
     /// Passes the events of the last step, which `node` took, to the checkers.
+    ///
+    /// `observe_keys` records, for every key, whether a replica has forgotten part of it or has orphans of it. A
+    /// resync, a collection or a purge can change that, so it is called at those events.
     fn observe_events(&mut self, node: usize) {
         let Self { world, oracle, losses, result, .. } = self;
         for event in &world.output().events {
@@ -365,8 +372,8 @@ impl Lan {
         self.advance_until(time, |_| false);
     }
 
-    /// Performs a node failure or an operator's action, and tells the checkers of it. `Act::End` is a graceful
-    /// shutdown.
+    /// Performs a crash, a graceful shutdown (`Act::End`) or another action of an operator, and tells the checkers of
+    /// it.
     pub(super) fn act(&mut self, act: Act) {
         self.trace(&format!("{act:?}"));
         if let Act::Crash(node) | Act::End(node) = act {
@@ -395,6 +402,7 @@ impl Lan {
     /// Moves nodes to a place. Only nodes at the same place reach each other.
     pub(super) fn move_to(&mut self, nodes: &[usize], place: u8) {
         self.trace(&format!("{nodes:?} go to place {place}"));
+        // Record what the replicas have forgotten or set aside as orphans, before the move changes who reaches whom.
         self.oracle.observe_keys(&self.world);
         for node in nodes {
             if std::mem::replace(&mut self.places[*node], place) != place {
@@ -402,7 +410,7 @@ impl Lan {
             }
         }
         self.world.partition_network(&self.places);
-        // A node that runs with `--consistency strong` after the cluster has switched back would hold its clients'
+        // A node that runs with `--consistency strong` after the cluster has switched back would delay its clients'
         // requests. Restart it with the current flag, as its operator would.
         for node in nodes.iter().filter(|_| place == OFFICE) {
             if self.consistency_flags[*node] == Some(Mode::Strong)
@@ -584,7 +592,7 @@ impl Lan {
         self.oracle.fail_with_stall(&self.world, None, &what);
     }
 
-    /// Finishes a history in which the cluster has split in two. A node must have warned of the split, every node's
+    /// Finishes a run in which the cluster has split in two. A node must have warned of the split, every node's
     /// diagnosis must name the other side, and the split must end when one side restarts empty. The oracle models only
     /// one cluster, so it sees none of this.
     pub(super) fn check_and_end_split(&mut self) {

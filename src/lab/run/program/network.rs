@@ -70,9 +70,9 @@ pub(super) struct Network<'a> {
     lines_read: u64,
     /// How many more replies the nodes may send before they count as flooding. Each request adds one.
     replies_left: u64,
-    /// The number of messages between nodes, and the bytes of their bodies.
+    /// The number of messages between nodes, and the bytes of their bodies. `start_load` resets both.
     pub(super) costs: Costs,
-    /// Each (sender, receiver) of those messages.
+    /// The (sender, receiver) of all messages between nodes, including those before the load.
     pairs: BTreeSet<(usize, usize)>,
     /// Whether each line is also checked against Maelstrom's stricter rules.
     pub(super) checks_like_maelstrom: bool,
@@ -230,7 +230,8 @@ impl<'a> Network<'a> {
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
             Some(link) => {
                 let [medium, downlink] = self.bottlenecks.hops(from, Some(to), now);
-                // Each hop is (limiter, time, number of crossings).
+                // The message passes three rate limiters: the sender's uplink, the shared medium and the receiver's
+                // downlink. Each is given as (limiter, current time, how often the message passes through it).
                 let hops = [(self.uplinks[from].as_mut(), now, 1), medium, downlink];
                 link.fate_via(hops, now, bytes, &mut self.rng)
             }

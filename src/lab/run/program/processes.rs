@@ -49,8 +49,8 @@ pub(super) struct Processes {
     // Declared first and so dropped first: the processes are killed before they see their pipes close.
     _group: ProcessGroup,
     all: Vec<Process>,
-    /// The lines of standard output, each with its newline. An item without any bytes means that a node's output has
-    /// ended.
+    /// The lines of standard output. Each ends with its newline, unless it was cut off at `line_bytes_max` or the
+    /// output ended within it. An item without any bytes means that a node's output has ended.
     lines: OutputStreams,
     /// The chunks of standard error.
     logs: OutputStreams,

@@ -22,7 +22,7 @@ impl Roster {
     ///
     /// A way of matching is not used if a linked peer matches in that way too, because it then identifies no single
     /// node. For example, cloned machines have the same host name, and containers on several hosts may have the same
-    /// address.
+    /// address. The exception is an in-memory node whose port the system picks: it always matches by name and `site`.
     pub(crate) fn predecessors(
         &self,
         state: &Replicated,
@@ -61,9 +61,9 @@ impl Roster {
         theirs.is_none_or(|it| it.directory.is_some() && it != site)
     }
 
-    /// Returns the members among `nodes` that this node must retire now: the active ones. Returns `None` if there are
-    /// some, but this node must wait, because it and its linked peers are not yet a majority of the members outside
-    /// `nodes`.
+    /// Returns the members among `nodes` that this node must retire now: the active ones. It may retire them only once
+    /// it and its linked peers are a majority of the members outside `nodes`. Until then this returns `None`, unless
+    /// there is no member to retire.
     pub(crate) fn replaceable(
         &self,
         state: &Replicated,

@@ -8,8 +8,10 @@
 //! which rises and falls with the round trip.
 //!
 //! The library's *window* is the number of slots that may be undecided at once. A *pipelined* log has a window of
-//! several slots. The library replaces a dead primary only after a number of slots were decided without it, so a backup
-//! fills those slots with empty entries. That is a *takeover*.
+//! several slots.
+//!
+//! The library replaces a dead primary only after a number of slots were decided without it, which takes long if few
+//! clients write. To speed that up, a backup proposes empty entries for those slots. That is a *takeover*.
 
 use std::time::Duration;
 
@@ -43,7 +45,7 @@ const PIPELINE_FROM: Duration = Duration::from_millis(2);
 /// wave's slots are decided, and then start together (see `waves`). On slower links that wait would cost too much.
 const WAVES_BELOW: Duration = Duration::from_millis(50);
 
-/// A voter of a pipelined log may have one undecided entry for each such interval in the round trip: 10 entries at 30
+/// A voter of a pipelined log may have `round_trip / SLOT_INTERVAL` entries undecided, such as 10 at a round trip of 30
 /// ms. Allowing more would only spread the same writes over more, smaller entries.
 const SLOT_INTERVAL: Duration = Duration::from_millis(3);
 
@@ -57,21 +59,23 @@ const PIPELINE_SLOTS_MAX: u32 = 64;
 /// How long a primary may leave a request unanswered before it is replaced, on a LAN.
 pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// How long the timers pause after each decided slot, while a pipelined log changes its voter set. The new set takes
-/// effect only at a later slot, and the primary fills the slots up to there. Without the pause, every voter would
-/// propose for a whole window of those slots too, which floods a slow link.
+/// How long the timers pause after each decided slot, while a pipelined log changes its voter set.
+///
+/// The new set takes effect only at a later slot, and the primary proposes for all slots before that one. If the other
+/// voters' timers fired meanwhile, each of those voters would also propose for a whole window of slots, which floods a
+/// slow link.
 pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(300);
 
-/// With n undecided slots, a timer fires at least n - 1 times this long after it is due. It is the time that one slot's
-/// messages take on a slow, shared medium. If the voters retried all slots of a full pipeline before those messages had
-/// passed, the slots would never finish.
+/// The timer delay for each undecided slot after the first: with n undecided slots, a timer fires at least `(n - 1) *
+/// SLOT_TIME` late. One slot's messages take this long on a slow, shared medium. If the voters retried all slots of a
+/// full pipeline before those messages had passed, the slots would never finish.
 pub(super) const SLOT_TIME: Duration = Duration::from_millis(20);
 
-/// The time that a voter is allowed per byte of a proposal, to check and store it. It applies if large-value transfers
-/// (`protocol::transfer`) have delivered the bytes beforehand.
+/// The extra timer delay per byte of a proposal, if large-value transfers (`protocol::transfer`) have delivered the
+/// bytes in advance. A voter then only has to check and store them.
 const STORE_TIME_PER_BYTE: Duration = Duration::from_nanos(100);
 
-/// The time allowed for a byte without such transfers, which includes sending it.
+/// The extra timer delay per byte of a proposal without such transfers, when the bytes must also be sent.
 const SEND_TIME_PER_BYTE: Duration = Duration::from_nanos(400);
 
 /// The most that large proposals delay a timer. It is below the clients' timeout, because the primary may have died and
@@ -105,7 +109,10 @@ pub(super) struct Congestion {
     next_slot: u64,
     /// The slot that is being measured, and when it was first requested.
     pending: Option<(u64, Time)>,
-    /// The result of the last measurement, which is valid until `valid_until`.
+    /// The timer delay that the last measurement calls for, which is valid until `valid_until`. The part of the
+    /// measured time above `HEDGE_MIN` counts as queueing, since a timer waits at least that long anyway. As in
+    /// `Timing::lag`, that part is multiplied by `LAG_ROUND_TRIPS`, because a write takes several round trips. The
+    /// result is at most `CONGESTION_LAG_MAX`.
     lag: Duration,
     valid_until: Time,
 }

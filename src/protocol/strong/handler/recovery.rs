@@ -39,11 +39,12 @@ impl InputHandler<'_> {
         Remote { peer, epoch, .. }: Remote,
         handshake: &Handshake,
     ) {
-        // `knows` is the peer's view of the voters and of its generation.
+        // The peer's view of the voters and of its generation.
         let group_info = handshake.knows.as_deref();
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let (mut relation, superseded_by) =
             (ours.compare_generations(&theirs), ours.superseded_by(&theirs));
+        // `Join` means that this node must move to the peer's generation.
         if relation == Relation::Join {
             let their_lineage =
                 group_info.map(|group_info| group_info.lineage.clone()).unwrap_or_default();
@@ -62,6 +63,8 @@ impl InputHandler<'_> {
             relation = Relation::Split;
             if !self.control.generations.is_foreign(peer) {
                 let (ours, theirs) = (ours.voters(), theirs.voters());
+                // Report the split, unless it is already known (`is_foreign`). `Strangers` is the event for a split,
+                // and `quarantined` counts those events.
                 self.output.emit_strong(StrongEvent::Strangers { peer, ours, theirs });
                 self.state.counters_mut().quarantined += 1;
                 // The peer may have seen only an earlier handshake. Send another, so that both sides know of the split.
@@ -79,8 +82,9 @@ impl InputHandler<'_> {
         });
     }
 
-    /// Moves this node to the generation in `lineage`. If the recovery that created that generation is still running
-    /// (`merging` is set), this begins step 1: the node leaves the old log.
+    /// Moves this node to the generation in `lineage`. While the recovery that created that generation is still
+    /// running, `lineage.merging` describes it: its coordinator, its survivors, and the target number of voters
+    /// (`wanted`). In that case this begins step 1: the node leaves the old log.
     pub(super) fn join_generation(&mut self, lineage: Lineage) {
         self.step(|control, cx| control.generations.move_to_generation(cx, lineage));
         let Some(merging) = self.hard_state.lineage.merging.clone() else {
@@ -121,8 +125,9 @@ impl InputHandler<'_> {
             return;
         };
         self.output.append.begin_unit();
-        // An asynchronous flush hides its keys at once and deletes them later. If one is unfinished, delete its keys
-        // now. Once clients write again in eventual mode, a later delete could undo a new write to the same key.
+        // An asynchronous flush hides its keys at once, and a sweep deletes them later. If a flush is unfinished,
+        // delete its keys now. Otherwise, in eventual mode, the sweep's delete could remove a key that a client has
+        // written again.
         let now = self.now;
         for cells in flush::remainder(self.state.store(), self.hard_state.ledger.wall) {
             for slice in cells.chunks(flush::AT_ONCE_MAX) {

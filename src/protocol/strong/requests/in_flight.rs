@@ -10,6 +10,9 @@
 //! voters A and B. If the member took read 1 from A and read 2 from B, read 2 could show an older state. So once A has
 //! answered one read of the run, the member ignores B's replies to the others (`pin_run`). It may still send the later
 //! reads to a third voter, because that voter is asked after A's reply and has a state at least as new.
+//!
+//! A *term* here is not Raft's. It is a number that each request gets from its client's node. When that node gives up a
+//! write, its term ends and a higher one begins, so that the log can ignore the writes of the old term (`terms`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,8 +108,8 @@ impl Forwarded {
         self.attempts.iter().any(|(_, state)| *state == attempt)
     }
 
-    /// Whether this is a read that follows no write. A voter answers such a read by a quorum query, not through the
-    /// log.
+    /// Whether this is a read that is not pipelined behind a write (`in_order`). A voter answers such a read by a
+    /// quorum query, not through the log.
     fn is_query(&self) -> bool {
         !self.is_write && !self.call.in_order
     }
@@ -215,8 +218,8 @@ impl InFlight {
         let has_tickets = state.level().get() >= LEVEL_24 && state.epoch().is_strong();
         let numbered = (message_id..).zip(requests).map(|(number, (requester, mut call))| {
             let is_write = may_write(&call);
-            // A read that follows a write needs a ticket too. Otherwise a second copy could run after a later write of
-            // the same client.
+            // A read that is pipelined behind a write needs a ticket too. Otherwise a second copy could run after a
+            // later write of the same client.
             let needs_ticket =
                 has_tickets && (is_write || call.in_order) && !matches!(requester, Requester::Late);
             call.ticket = needs_ticket.then(&mut next_ticket);
@@ -281,11 +284,12 @@ impl InFlight {
             due_messages.contains(&request.message_id) && request.can_repeat_at(voter)
         }) {
             request.attempts.push((voter, Attempt::Open));
-            // Suppose that the first voter has applied `SET k v EX 10`, but counted the 10 s from too early a time,
-            // because its machine was paused. The next voter would answer from its reply cache, and the client would
-            // rely on a key that expires early. To detect that, the voter compares the TTL's start with the time at
-            // which the request reached the client's node (`leases`). So from wire level 29 a repeated write carries
-            // the age that it will have on arrival.
+            // From wire level 29, a resent write carries the age that it will have on arrival. From that age, the voter
+            // can tell whether a TTL began to count before the request reached the client's node (`leases`).
+            //
+            // Suppose that voter A has applied `SET k v EX 10`, but counted the 10 s from too early a time, because its
+            // machine was paused. The write is resent to voter B, which answers from its reply cache. Without the
+            // check, the client would rely on a key that expires early.
             let arrived_at =
                 request.requester.arrived_at().filter(|_| has_ages && request.is_write);
             let age = arrived_at.map(|at| cx.now.since(at) + round_trip);
@@ -362,7 +366,10 @@ impl InFlight {
     }
 
     /// Called when `voter` has answered the read `number`. Closes the other voters' attempts for the rest of that
-    /// read's run, so that their replies are ignored. Both loops stop where an earlier call has already done this.
+    /// read's run, so that their replies are ignored.
+    ///
+    /// One loop walks back through the run's earlier reads, and one forward through its later reads. Each stops at the
+    /// first read that an earlier call has already dealt with, since that call has also dealt with those beyond it.
     fn pin_run(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
         let is_of_run = |request: &Forwarded| {
             (request.message_id, request.call.run) == (read.message_id, read.call.run)
@@ -372,8 +379,9 @@ impl InFlight {
             request.is_overtaken = true;
             request.await_only(voter);
         }
-        // If this read was never resent, the later ones need no change. They are resent together with it, or else only
-        // after the run's first reply, which is safe.
+        // If this read was never resent, the later ones need no change. Had they been resent before the run's first
+        // reply, this read would have been resent with them. So any other voter was asked after that reply, and has a
+        // state at least as new.
         let was_resent = read.attempts.len() > 1;
         let later = self.requests.range_mut(number..).map(|(_, request)| request);
         for request in later.take_while(|request| is_of_run(request) && was_resent) {
@@ -440,7 +448,8 @@ impl InFlight {
         cx: &RequestContext<'_>,
         held_progress_at: Option<Time>,
     ) -> Vec<Forwarded> {
-        // The extra time for slow links.
+        // The extra time for slow links: what the slowest link's round trip takes beyond the time that the fixed
+        // timeouts allow for, once for each round trip that a request may need.
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let failed = self.requests.extract_if(.., |number, request| {
             // A read that is pipelined behind a write gets the write's shorter deadline too, because their client waits

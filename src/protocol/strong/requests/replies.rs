@@ -10,8 +10,8 @@ use crate::protocol::wire::ticket::Ticket;
 const BYTES_MAX: usize = 32 << 20;
 
 /// A cache of replies, keyed by the ticket's sender, incarnation and number. If the write has set a relative TTL, the
-/// time from which that TTL counts is stored too. A repeated reply needs it to check that the TTL did not start too
-/// early (`leases`).
+/// time from which that TTL counts is stored too. Before the voter repeats the reply, it checks that this time is not
+/// before the request reached the client's node (`leases`).
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
     by_ticket: BTreeMap<(u64, u64, u64), (Outcome, Option<WallTime>)>,
