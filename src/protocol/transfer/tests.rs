@@ -28,6 +28,7 @@ struct Mesh {
     now: Time,
     /// The frames in flight, as (sender, receiver, frame).
     frames: VecDeque<(usize, usize, Bytes)>,
+    last_sender: usize,
     delivered_bytes: usize,
     /// Whether node 0 first measures how fast whole copies are, as a real sender does, before it uses stripes.
     measures_whole_copies: bool,
@@ -57,8 +58,6 @@ impl Mesh {
         for link in writer.0.lock().links.values_mut().filter(|_| !self.measures_whole_copies) {
             link.trial_stats.set_rate(self.now, 0, TICK);
         }
-        // Time spent in the mesh's single queue must count as queueing delay, not as round-trip time.
-        writer.0.lock().queue_delay.observe(self.now, QUEUE_TIME);
         let forwarders =
             ShardTransfers::new(writer, SHARD).forwarders(self.now, &receivers, message.len());
         let mut splitter = MessageSplitter::new(SHARD, Kind::Push, message);
@@ -78,7 +77,7 @@ impl Mesh {
     fn run(&mut self, mut intercept: impl FnMut(usize, Bytes) -> Vec<Bytes>) {
         let deadline = self.now + 2 * WAIT_MAX;
         while !self.nodes.iter().all(Transfers::is_idle) {
-            while let Some((from, to, frame)) = self.frames.pop_front() {
+            while let Some((from, to, frame)) = self.next_frame() {
                 self.now = self.now + Duration::from_millis(1);
                 for frame in intercept(from, frame) {
                     self.delivered_bytes += frame.len();
@@ -93,6 +92,15 @@ impl Mesh {
             (0..NODES).for_each(|node| self.send(node, self.nodes[node].tick(self.now)));
             assert!(self.now < deadline, "the transfers do not end");
         }
+    }
+
+    /// Takes the oldest frame of the next sender in turn. As on a switch, a node that queues many frames does not delay
+    /// those of the others.
+    fn next_frame(&mut self) -> Option<(usize, usize, Bytes)> {
+        let turns_to_wait = |sender| (sender + NODES - 1 - self.last_sender) % NODES;
+        let index = (0..self.frames.len()).min_by_key(|it| turns_to_wait(self.frames[*it].0))?;
+        self.last_sender = self.frames[index].0;
+        self.frames.remove(index)
     }
 
     fn send(&mut self, from: usize, packets: Vec<Packet>) {
