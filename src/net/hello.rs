@@ -78,8 +78,8 @@ pub(super) struct Hello {
     /// How the sender's cluster is partitioned, if it is.
     #[serde(default)]
     pub(super) layout: Option<Layout>,
-    /// Encoded as a separate value after the hello, because older releases cannot decode a hello with more fields;
-    /// 0.2.0 sends none.
+    /// Encoded as a separate value after the hello, because the hello is a MessagePack array of its fields in order,
+    /// and older releases cannot decode a longer one; 0.2.0 sends none.
     #[serde(skip)]
     pub(super) cluster_info: Option<ClusterInfo>,
 }

@@ -1,8 +1,8 @@
 //! Applies orphans as new writes, for `quorumor orphans --apply`.
 //!
-//! An *orphan* is a cell that a returning member wrote while it was away, and that could not merge by its stamp. It
-//! stays hidden until the operator applies it. The member then submits a task whose body is `Step::Adopt`. This file
-//! executes that task, key by key:
+//! An *orphan* is a cell that a returning member wrote or received while it was away, and that could not merge by its
+//! stamp. It stays hidden until the operator applies it. The member then submits a task whose body is `Step::Adopt`.
+//! This file executes that task, key by key:
 //!
 //! 1. `MergedOrphans::merge` merges the key's orphans with each other, as gossip would have.
 //! 2. `plan` compares the result with the key's current content, and finds the fields to write and any conflict. It
@@ -337,7 +337,8 @@ impl<'a> MergedOrphans<'a> {
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
             Some(Some(value)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(value)),
-            // The orphan is a `PERSIST`. Despite its name, this call only removes the TTL.
+            // The orphan removes the TTL, as `PERSIST` or emptying the key does. Despite its name, this call only
+            // removes the TTL.
             Some(None) => cx.on_key_emptied(key),
             _ => {}
         }

@@ -56,7 +56,7 @@ const VARIATION_ERROR: &str = "--interval, --fanout, --topology, rumors and majo
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The pause between two attempts to clean up. Nodes other than the coordinator also wait this long before their first
-/// attempt, so that normally the coordinator's deletes arrive first.
+/// attempt, so that normally the coordinator's deletes arrive first, and the same keys are not deleted twice.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// After this long without a command, a node checks whether the session may be running without it; see

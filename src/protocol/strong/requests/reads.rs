@@ -287,7 +287,8 @@ fn depends_on_time(
         deadlines
             .any(|deadline| deadline > wall && (task.step.reads_ttl() || may_be_reached(deadline)))
     };
-    // `needs_whole_store` means that the read may touch keys that it does not name, and any of those could have a TTL.
+    // `needs_whole_store` is true for a read that may touch keys that it does not name, any of which could have a TTL.
+    // It is also true for every script and `Step::Batch`, whichever keys they read.
     task.step.reads_clock()
         || store.keys_with_deadline() > 0 && (task.step.needs_whole_store() || depends_on_ttl())
 }
