@@ -20,8 +20,8 @@ const NAMED_ROOTS: &[&str] = &[
     "ClusterRecord",
     "Declaration",
     "DeclaredLevels",
+    "InstanceRecord",
     "InvitationPayload",
-    "Record",
     "Saved",
     "Table",
 ];
