@@ -112,6 +112,9 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await dashboard.act(dashboard.peer("dev3"), "Cut off");
   await expect(dashboard.link("dev1", "dev3")).toHaveAccessibleName(/cut$/);
   await expect(dashboard.alerts).toContainText(/Partition: dev3.*Heal the links/);
+  // The lag chart may have seen the peers exchange their roster entries at the start. A reload empties it.
+  await page.reload();
+  await expect(dashboard.link("dev1", "dev3")).toHaveAccessibleName(/cut$/);
 
   // The second write gives the majority's side the higher Lamport counter.
   await dashboard.write("dev1", "other", "1");

@@ -120,7 +120,10 @@ fn a_disk_that_peers_fill_recovers_by_deletes_or_by_the_bytes_that_it_names() {
         site.free(0, DISK_BYTES / 4);
         let nodes = start(&site, "interval", &[]);
         let overfill = || {
-            (0..200).for_each(|number| assert_eq!(add(&nodes[1], number), "OK"));
+            for number in 0..200 {
+                // The writer's disk is small too, so it refuses growth whenever the writes outrun its snapshot.
+                eventually("a write", || (add(&nodes[1], number) == "OK").then_some(()));
+            }
             eventually("the last key", || {
                 (nodes[0].ask(&["EXISTS", "key199"]) == Reply::Integer(1)).then_some(())
             });
