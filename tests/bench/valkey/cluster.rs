@@ -11,6 +11,8 @@ use crate::common::{Client, Reply, eventually};
 /// How long a node may take to catch up, restart or join.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1800);
 const LAG_POLL: Duration = Duration::from_micros(200);
+/// How long new nodes take to finish telling each other who is there.
+pub(crate) const SETTLING: Duration = Duration::from_secs(3);
 
 /// A store in one of its modes, with the path of its program.
 #[derive(Clone, Copy)]
@@ -185,4 +187,8 @@ pub(crate) fn megabytes(bytes: u64) -> f64 {
 
 pub(crate) fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
+}
+
+pub(crate) fn microseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e6
 }

@@ -4,15 +4,12 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use crate::Settings;
-use crate::cluster::{Cluster, System};
+use crate::cluster::{Cluster, SETTLING, System};
 use crate::common::{Client, Reply};
 use crate::load::SEED;
 use crate::table::Table;
 
 const GAP: Duration = Duration::from_millis(5);
-
-/// How long new nodes take to finish telling each other who is there.
-const SETTLING: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(settings: &Settings) {
     let (writes, mut systems) = (settings.number("writes", 600) as u32, settings.systems());
@@ -27,6 +24,8 @@ pub(crate) fn run(settings: &Settings) {
             let [nanos, turns] = [0, 1].map(|at| (busy[at] - idle[at]) / f64::from(writes));
             column.compare(&format!("{size} nodes, CPU µs per write"), 0, nanos / 1e3);
             column.compare(&format!("{size} nodes, wake-ups per write"), 1, turns);
+            let at_rest = idle[0] / 1e6 / took.as_secs_f64();
+            column.compare(&format!("{size} nodes, CPU ms per s at rest"), 1, at_rest);
         }
     });
     println!(

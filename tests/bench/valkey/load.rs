@@ -10,7 +10,7 @@ use crate::common::bench::Server;
 use crate::common::{Client, PATIENCE, Reply};
 
 const CLIENTS: usize = 50;
-pub(crate) const PIPELINE: usize = 16;
+const PIPELINE: usize = 16;
 pub(crate) const SEED: u64 = 1;
 const VALUE: [u8; 100] = [b'x'; 100];
 const MEMBERS_PER_REQUEST: usize = 100;
@@ -33,6 +33,16 @@ impl Batch {
         self.push(&[b"GET", &name(b"key:", number)]);
     }
 
+    /// Reads the replies to the batch and empties it. Returns their number.
+    fn await_replies(&mut self, client: &mut Client) -> usize {
+        for _ in 0..self.requests {
+            let reply = client.reply().expect("a reply");
+            assert!(!matches!(reply, Reply::Error(_)), "the load was refused: {reply:?}");
+        }
+        self.bytes.clear();
+        std::mem::take(&mut self.requests)
+    }
+
     fn push(&mut self, words: &[&[u8]]) {
         write!(self.bytes, "*{}\r\n", words.len()).unwrap();
         for word in words {
@@ -53,19 +63,14 @@ fn name(prefix: &[u8; 4], number: usize) -> [u8; 16] {
 }
 
 /// Keeps a batch in flight on each connection, until `fill` leaves one empty. Returns requests per second.
-pub(crate) fn drive(server: &Server, mut fill: impl FnMut(&mut Batch)) -> f64 {
+fn drive(server: &Server, mut fill: impl FnMut(&mut Batch)) -> f64 {
     let mut clients: Vec<_> =
         (0..CLIENTS).map(|_| (Client::connect(server.redis), Batch::default())).collect();
     let (start, mut answered, mut is_sending) = (Instant::now(), 0, true);
     while is_sending || clients.iter().any(|(_, batch)| batch.requests > 0) {
         for (client, batch) in &mut clients {
-            for _ in 0..batch.requests {
-                let reply = client.reply().expect("a reply");
-                assert!(!matches!(reply, Reply::Error(_)), "the load was refused: {reply:?}");
-            }
-            answered += std::mem::take(&mut batch.requests);
+            answered += batch.await_replies(client);
             if is_sending {
-                batch.bytes.clear();
                 fill(batch);
                 client.send(&batch.bytes);
                 is_sending = batch.requests > 0;
@@ -73,6 +78,30 @@ pub(crate) fn drive(server: &Server, mut fill: impl FnMut(&mut Batch)) -> f64 {
         }
     }
     answered as f64 / start.elapsed().as_secs_f64()
+}
+
+/// Runs `work` while one connection sets random keys at a steady rate. Whenever its replies are in, it sends all writes
+/// that have become due. Also returns the rate that it has reached.
+pub(crate) fn beside<T: Send>(
+    server: &Server,
+    per_second: f64,
+    range: usize,
+    work: impl FnOnce() -> T + Send,
+) -> (T, f64) {
+    let (mut client, mut batch) = (Client::connect(server.redis), Batch::default());
+    let (start, mut rng, mut sent) = (Instant::now(), Rng::with_seed(SEED), 0);
+    thread::scope(|scope| {
+        let worker = scope.spawn(work);
+        while !worker.is_finished() {
+            let next_at = Duration::from_secs_f64(sent as f64 / per_second);
+            thread::sleep(next_at.saturating_sub(start.elapsed()));
+            let due = (start.elapsed().as_secs_f64() * per_second) as usize + 1;
+            (sent..due).take(CLIENTS * PIPELINE).for_each(|_| batch.set(rng.usize(..range)));
+            client.send(&batch.bytes);
+            sent += batch.await_replies(&mut client);
+        }
+        (worker.join().unwrap(), sent as f64 / start.elapsed().as_secs_f64())
+    })
 }
 
 /// Sends the requests that `add` makes for the numbers below `count`. Returns requests per second.

@@ -9,7 +9,7 @@
 //! | `speed` | `runs` (3), `n` (500000 requests), `range` (100000 keys), `hashes` (100000) |
 //! | `memory` | `rounds` (1), `strings` (1000000), `hashes` (100000), `members` (1000000) |
 //! | `pauses` | `runs` (3), `flushed` (500000 keys), `members` (1000000), `fields` (200000) |
-//! | `visibility` | `rounds` (1), `sizes` (5,20), `samples` (300; a third of that for Serf), `range` (100000) |
+//! | `visibility` | `rounds` (7), `sizes` (5,20), `samples` (100 per slice), `methods` (notified,polled), `range` (100000) |
 //! | `cpu` | `rounds` (3), `sizes` (5,20), `writes` (600) |
 //! | `large` | `keys` (1000000,10000000) |
 
@@ -26,6 +26,7 @@ mod large;
 mod load;
 mod memory;
 mod pauses;
+mod probes;
 mod serf;
 mod speed;
 mod table;

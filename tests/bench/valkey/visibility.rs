@@ -1,7 +1,8 @@
 //! The time from a write until every node has it.
 //!
-//! The stores are measured by `quorumor compare --against`. Serf has no Redis protocol, so one thread per agent
-//! blocks on its event stream.
+//! All stores get the same writes and the same load. Their clusters run throughout, and take turns in short slices, so
+//! that a change in the machine's speed affects them alike. Serf has no Redis protocol, so one thread per agent blocks on
+//! its event stream.
 
 use std::collections::HashSet;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -9,107 +10,81 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use serde_json::Value;
 
 use crate::Settings;
-use crate::cluster::{Cluster, System, milliseconds};
-use crate::common::quorumor;
-use crate::load::{self, PIPELINE, SEED};
+use crate::cluster::{Cluster, SETTLING, System, microseconds};
+use crate::load::{self, SEED};
+use crate::probes::{self, Probe};
 use crate::serf::{self, Rpc};
 use crate::table::{Column, Table};
 
-/// Serf gossips a few packets every 200 ms, so probes at the stores' rate would queue.
-const SERF_GAP: Duration = Duration::from_millis(100);
-/// How long after the last probe one that is missing somewhere counts as infinitely late.
+const GAP: Duration = Duration::from_millis(10);
+/// The time between the writes of a person. Caches are cold by then, and idle threads have parked.
+const HUMAN_GAP: Duration = Duration::from_millis(150);
+const LOAD_PER_SECOND: f64 = 10_000.0;
+/// How long after the last of Serf's events one that is missing somewhere counts as infinitely late.
 const GRACE: Duration = Duration::from_secs(10);
-const PEAK_TIME: Duration = Duration::from_millis(1500);
 /// How long a load runs before the first probe.
-const WARM_UP: Duration = Duration::from_millis(300);
+const WARM_UP: Duration = Duration::from_millis(200);
+
+type Method = fn(&Cluster, Duration, usize) -> Vec<Probe>;
 
 pub(crate) fn run(settings: &Settings) {
-    let (samples, range) = (settings.number("samples", 300), settings.number("range", 100_000));
-    let (sizes, systems) = (settings.numbers("sizes", "5,20"), settings.systems());
-    let serf_samples = samples.div_ceil(3);
-    let names = systems.iter().map(System::name).chain(settings.serf.as_ref().map(|_| "Serf"));
-    let table = Table::measure(names.collect(), settings.number("rounds", 1), |at, column| {
-        for &size in &sizes {
-            match systems.get(at) {
-                Some(system) => on_store(&system.start(size), samples, range, column),
-                None => on_serf(settings.serf.as_ref().unwrap(), size, serf_samples, column),
-            }
-        }
+    let (samples, range) = (settings.number("samples", 100), settings.number("range", 100_000));
+    let (rounds, sparse_samples) = (settings.number("rounds", 7), samples.div_ceil(6));
+    let systems = settings.systems();
+    let methods = settings.text("methods", "notified,polled").split(',').map(|name| match name {
+        "notified" => (name, probes::notified as Method),
+        "polled" => (name, probes::polled as Method),
+        other => panic!("there is no method {other:?}"),
     });
+    let methods: Vec<_> = methods.collect();
     println!(
-        "From sending a write until all nodes have it: {samples} writes, 100 a second, polled with GET. \
-         The load is SET on {range} random keys at the same node. Its peak counts the time until all \
-         nodes hold the writes. Serf is measured idle only, with its LAN profile and {serf_samples} \
-         user events about {SERF_GAP:?} apart.\n"
+        "Microseconds from sending a write until all nodes have it, in {rounds} slices per store. A slice has \
+         {samples} writes about {GAP:?} apart, or {sparse_samples} about {HUMAN_GAP:?} apart. *Notified* is the kernel's \
+         timestamp on the last peer's keyspace notification. *Polled* asks the peers with GET, from one thread. The load \
+         is SET on {range} random keys at the same node.\n"
     );
-    table.print();
-}
-
-fn on_store(cluster: &Cluster, samples: usize, range: usize, column: &mut Column) {
-    let (size, server) = (cluster.servers.len(), cluster.written());
-    record(&format!("{size} nodes, idle"), &probe(cluster, samples), column);
-
-    let peak = peak(cluster, range);
-    let (run, reached) = thread::scope(|scope| {
-        let prober = scope.spawn(move || {
-            thread::sleep(WARM_UP);
-            probe(cluster, samples)
-        });
-        let (start, mut rng, mut sent) = (Instant::now(), Rng::with_seed(SEED + 1), 0);
-        let reached = load::drive(server, |batch| {
-            let due = Duration::from_secs_f64(sent as f64 / (peak / 2.0));
-            thread::sleep(due.saturating_sub(start.elapsed()));
-            if !prober.is_finished() {
-                (0..PIPELINE).for_each(|_| batch.set(rng.usize(..range)));
-                sent += PIPELINE;
+    for size in settings.numbers("sizes", "5,20") {
+        let clusters: Vec<_> = systems.iter().map(|it| it.start(size)).collect();
+        thread::sleep(SETTLING);
+        let names = systems.iter().map(System::name).chain(settings.serf.as_ref().map(|_| "Serf"));
+        let table = Table::measure(names.collect(), rounds, |at, column| {
+            let Some(cluster) = clusters.get(at) else {
+                return on_serf(settings.serf.as_ref().unwrap(), size, sparse_samples, column);
+            };
+            for &(name, method) in &methods {
+                record("Idle", name, &method(cluster, GAP, samples), column);
+                record("150 ms apart", name, &method(cluster, HUMAN_GAP, sparse_samples), column);
+                let (probes, rate) =
+                    load::beside(cluster.written(), LOAD_PER_SECOND, range, || {
+                        thread::sleep(WARM_UP);
+                        method(cluster, GAP, samples)
+                    });
+                record("10,000 writes/s", name, &probes, column);
+                column.note(&format!("10,000 writes/s, {name}, rate reached"), 0, rate);
+                cluster.lag_after(|_| ());
             }
         });
-        (prober.join().unwrap(), reached)
-    });
-    column.compare(&format!("{size} nodes, peak SET per s"), 0, peak);
-    column.compare(&format!("{size} nodes, half load, SET per s reached"), 0, reached);
-    record(&format!("{size} nodes, half load"), &run, column);
-}
-
-/// The rate of SET that all nodes follow.
-fn peak(cluster: &Cluster, range: usize) -> f64 {
-    let (start, mut rng, mut sent) = (Instant::now(), Rng::with_seed(SEED), 0);
-    cluster.lag_after(|server| {
-        load::drive(server, |batch| {
-            if start.elapsed() < PEAK_TIME {
-                (0..PIPELINE).for_each(|_| batch.set(rng.usize(..range)));
-                sent += PIPELINE;
-            }
-        })
-    });
-    sent as f64 / start.elapsed().as_secs_f64()
-}
-
-/// One run of `compare --against`.
-fn probe(cluster: &Cluster, samples: usize) -> Value {
-    let urls: Vec<_> = cluster.servers.iter().map(|it| format!("redis://{}", it.redis)).collect();
-    let words = format!(
-        "compare --against store={} --writes {samples} --rate 100 --runs 1 --json -",
-        urls.join(",")
-    );
-    let done = quorumor().args(words.split(' ')).output().unwrap();
-    let report = serde_json::from_slice::<Value>(&done.stdout);
-    report.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&done.stderr)))["runs"][0].take()
-}
-
-fn record(name: &str, run: &Value, column: &mut Column) {
-    let time = |value: &Value| value.as_f64().unwrap_or(f64::INFINITY);
-    for percent in ["p50", "p99"] {
-        column.compare(
-            &format!("{name}, {percent}, ms"),
-            2,
-            time(&run["converge_from_issue_ms"][percent]),
-        );
+        println!("{size} nodes:\n");
+        table.print();
     }
-    column.note(&format!("{name}, resolution, ms"), 2, time(&run["resolution_p50_ms"]));
+}
+
+fn record(case: &str, method: &str, probes: &[Probe], column: &mut Column) {
+    let of = |time: fn(&Probe) -> Duration, percent| {
+        percentile(probes.iter().map(|it| microseconds(time(it))).collect(), percent)
+    };
+    column.compare(&format!("{case}, {method}, p50"), 0, of(|it| it.everywhere, 50));
+    if method == "notified" {
+        column.compare(&format!("{case}, {method}, p90"), 0, of(|it| it.everywhere, 90));
+        column.compare(&format!("{case}, writer's wait, p50"), 0, of(|it| it.replied, 50));
+    }
+}
+
+fn percentile(mut times: Vec<f64>, percent: usize) -> f64 {
+    times.sort_by(f64::total_cmp);
+    times[(times.len() * percent).div_ceil(100) - 1]
 }
 
 fn on_serf(binary: &str, size: usize, samples: usize, column: &mut Column) {
@@ -129,25 +104,18 @@ fn on_serf(binary: &str, size: usize, samples: usize, column: &mut Column) {
     let (mut writer, mut rng, mut sent) =
         (Rpc::connect(&agents[0]), Rng::with_seed(SEED), Vec::new());
     for number in 0..samples {
-        thread::sleep(SERF_GAP.mul_f64(0.5 + rng.f64()));
+        thread::sleep(probes::jittered(HUMAN_GAP, &mut rng));
         sent.push(Instant::now());
         writer.publish(&number.to_string());
     }
     let (deadline, mut delays) = (Instant::now() + GRACE, vec![Vec::new(); samples]);
     for _ in 0..samples * size {
         match arrivals.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-            Ok((number, time)) => delays[number].push(milliseconds(time - sent[number])),
+            Ok((number, time)) => delays[number].push(microseconds(time - sent[number])),
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
         }
     }
     let last = |all: &Vec<f64>| all.get(size - 1).copied().unwrap_or(f64::INFINITY);
-    let mut delays: Vec<_> = delays.iter().map(last).collect();
-    delays.sort_by(f64::total_cmp);
-    for percent in [50, 99] {
-        column.compare(
-            &format!("{size} nodes, idle, p{percent}, ms"),
-            2,
-            delays[(samples * percent).div_ceil(100) - 1],
-        );
-    }
+    let delays = delays.iter().map(last).collect();
+    column.compare("150 ms apart, notified, p50", 0, percentile(delays, 50));
 }
