@@ -74,7 +74,7 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// Returns the bytes as text, with each byte of invalid UTF-8 written as `\xNN`.
-pub(crate) fn lossless(bytes: &[u8]) -> String {
+pub(crate) fn escape_invalid_utf8(bytes: &[u8]) -> String {
     bytes.utf8_chunks().map(|it| format!("{}{}", it.valid(), it.invalid().escape_ascii())).collect()
 }
 
@@ -176,7 +176,9 @@ pub(crate) fn with_id(name: &str, id: impl fmt::Display) -> String {
 }
 
 /// Makes peers' names unique: if several peers have the same name, appends each one's short id to it.
-pub(crate) fn distinguish<'a, I: fmt::Display>(peers: impl Iterator<Item = (I, &'a mut String)>) {
+pub(crate) fn make_names_unique<'a, I: fmt::Display>(
+    peers: impl Iterator<Item = (I, &'a mut String)>,
+) {
     let peers: Vec<_> = peers.collect();
     let names: Vec<_> = peers.iter().map(|(_, name)| String::clone(name)).collect();
     for (id, name) in peers {

@@ -50,15 +50,15 @@ pub(super) struct Room {
     pub(super) label: Label,
     site: Site,
     /// Limits the concurrent requests to `REQUESTS_MAX`.
-    requests: Permits,
+    request_permits: Permits,
     uploaded_bytes: AtomicU64,
-    idle_max: Duration,
+    idle_time_max: Duration,
     /// When the room closes for being idle. Each request renews the deadline.
     idle_deadline: Mutex<Deadline>,
 }
 
 impl Room {
-    pub(super) async fn start(label: Label, idle_max: Duration) -> Result<Self, StartError> {
+    pub(super) async fn start(label: Label, idle_time_max: Duration) -> Result<Self, StartError> {
         let cluster = Site::start_peers().await?;
         cluster.nodes().iter().for_each(|node| node.enter().limit_memory(Some(DATA_BYTES_MAX)));
         let Label { number, code, name } = &label;
@@ -67,17 +67,17 @@ impl Room {
         Ok(Self {
             site: Site::new(cluster, room).await,
             label,
-            requests: Permits::new(REQUESTS_MAX),
+            request_permits: Permits::new(REQUESTS_MAX),
             uploaded_bytes: AtomicU64::new(0),
-            idle_max,
-            idle_deadline: Mutex::new(Deadline::after(idle_max)),
+            idle_time_max,
+            idle_deadline: Mutex::new(Deadline::after(idle_time_max)),
         })
     }
 
     /// Passes a request to the room's site, if it is within the room's limits.
     pub(super) async fn respond(&self, source: IpAddr, request: Request<Incoming>) -> Response {
-        *self.idle_deadline.lock() = Deadline::after(self.idle_max);
-        let Some(permit) = self.requests.try_acquire() else {
+        *self.idle_deadline.lock() = Deadline::after(self.idle_time_max);
+        let Some(permit) = self.request_permits.try_acquire() else {
             let reason = "Too many pages of this room are open. Close some, or open another room.";
             return message(StatusCode::TOO_MANY_REQUESTS, reason);
         };

@@ -49,7 +49,7 @@ const NAME_BYTES_MAX: usize = 2 << 10;
 const NAME_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// How often idle rooms are closed.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The rooms of one class, and the teacher's token.
 #[derive(Debug)]
@@ -77,13 +77,13 @@ impl Class {
         let accept = listener::accept(socket, connections_max, move |source, request| {
             Arc::clone(&class).respond(source, request)
         });
-        let sweep = async {
+        let close_idle_rooms = async {
             loop {
-                task::sleep(SWEEP_INTERVAL).await;
+                task::sleep(IDLE_CHECK_INTERVAL).await;
                 self.rooms.close_if(|room| room.has_expired()).await;
             }
         };
-        future::or(accept, sweep).await;
+        future::or(accept, close_idle_rooms).await;
     }
 
     async fn respond(self: Arc<Self>, source: IpAddr, mut request: Request<Incoming>) -> Response {

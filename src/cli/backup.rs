@@ -111,24 +111,25 @@ pub async fn run(mut args: BackupArgs) -> Exit {
             args.file.display()
         );
     }
-    args.peer.select(args.address.take());
+    args.peer.override_address(args.address.take());
     let path = &args.file;
-    let shown = path.display();
+    let shown_path = path.display();
     if path != Path::new("-") && path.exists() && !args.overwrite {
-        return Exit::Refused
-            .because(format!("{shown} already exists: name another file, or use --overwrite"));
+        return Exit::Refused.because(format!(
+            "{shown_path} already exists: name another file, or use --overwrite"
+        ));
     }
-    let (summary, count) = match download(&args).await {
+    let (summary, key_count) = match download(&args).await {
         Ok(fetched) => fetched,
         Err(BackupFailure::Fetch(error)) => return error.report(&args.peer.http),
         Err(error) => return Exit::Failed.because(error),
     };
     let BackupSummary { cells, bytes, .. } = summary;
-    let keys = count.map_or("all keys".to_owned(), |count| counted(count.keys, "key"));
+    let keys = key_count.map_or("all keys".to_owned(), |count| counted(count.keys, "key"));
     let text = if args.json {
-        json_text(&Summary { file: shown.to_string(), cells, bytes })
+        json_text(&Summary { file: shown_path.to_string(), cells, bytes })
     } else {
-        format!("backed up {keys}, {bytes} bytes, into {shown}\n")
+        format!("backed up {keys}, {bytes} bytes, into {shown_path}\n")
     };
     if path == Path::new("-") {
         eprint!("{text}");
@@ -145,7 +146,7 @@ async fn download(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>)
     let mut target = Target::open(&args.file)?;
     let bar = bytes_bar(None);
     let mut reader = BackupReader::new();
-    let (mut summary, mut warning, mut count) = (None, None, Some(KeyCount::default()));
+    let (mut summary, mut warning, mut key_count) = (None, None, Some(KeyCount::default()));
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| BackupFailure::Interrupted(reader.bytes()))?;
         let Some(bytes) = frame.data_ref() else { continue };
@@ -154,7 +155,7 @@ async fn download(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>)
             match part {
                 BackupPart::About(about) => warning = backup::warning(&about),
                 BackupPart::Records(records) => {
-                    count = count.and_then(|it| it.with_records(&records))
+                    key_count = key_count.and_then(|it| it.with_records(&records))
                 }
                 BackupPart::End(end) => summary = Some(end),
             }
@@ -166,7 +167,7 @@ async fn download(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>)
     target.finish()?;
     bar.finish_and_clear();
     print_warning(warning);
-    Ok((summary.ok_or(BackupError::Truncated { bytes: reader.bytes() })?, count))
+    Ok((summary.ok_or(BackupError::Truncated { bytes: reader.bytes() })?, key_count))
 }
 
 impl Target {

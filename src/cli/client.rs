@@ -65,7 +65,7 @@ pub struct HttpArgs {
 
 impl HttpArgs {
     /// Applies the positional ADDR, which overrides `--http` and its environment variable.
-    pub(super) fn select(&mut self, address: Option<HttpAddress>) {
+    pub(super) fn override_address(&mut self, address: Option<HttpAddress>) {
         if let Some(address) = address {
             self.http.address = address;
         }
@@ -241,7 +241,7 @@ impl FromStr for HttpAddress {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parse_with =
-            |default_port| parse::host_and_port(parse::without_url(text), default_port);
+            |default_port| parse::host_and_port(parse::strip_http_url(text), default_port);
         let (host, port) = parse_with(HTTP_PORT)?;
         // The text names a port if a different default gives the same result.
         let (_, port_with_other_default) = parse_with(0)?;
@@ -286,10 +286,10 @@ pub(super) enum FetchError {
 
 impl FetchError {
     /// Prints the error and returns its exit code.
-    pub(super) fn report(&self, address: &Endpoint) -> Exit {
+    pub(super) fn report(&self, endpoint: &Endpoint) -> Exit {
         match self {
             Self::Password(error) => self.exit().because(error),
-            _ => self.exit().because(format!("{address}: {self}")),
+            _ => self.exit().because(format!("{endpoint}: {self}")),
         }
     }
 
@@ -318,20 +318,24 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Connects, with a timeout.
-    pub(super) async fn open(to: &Endpoint) -> Result<Self, FetchError> {
-        timeout(RESPONSE_TIMEOUT, Self::connect(to)).await.unwrap_or(Err(FetchError::TimedOut))
+    pub(super) async fn open(endpoint: &Endpoint) -> Result<Self, FetchError> {
+        timeout(RESPONSE_TIMEOUT, Self::connect(endpoint))
+            .await
+            .unwrap_or(Err(FetchError::TimedOut))
     }
 
-    async fn connect(to: &Endpoint) -> Result<Self, FetchError> {
-        let password = to.credentials.password()?;
-        let (host, port) = (to.address.host.clone(), to.port());
+    async fn connect(endpoint: &Endpoint) -> Result<Self, FetchError> {
+        let password = endpoint.credentials.password()?;
+        let (host, port) = (endpoint.address.host.clone(), endpoint.port());
         let look_up = move || {
             (host.as_str(), port).to_socket_addrs().map(Iterator::collect::<Vec<SocketAddr>>)
         };
         let addresses = task::spawn_blocking(look_up).await?;
         let stream =
             TcpStream::connect(&addresses[..]).await.map_err(|error| match error.kind() {
-                io::ErrorKind::ConnectionRefused => FetchError::NoNode(to.no_node_advice("--http")),
+                io::ErrorKind::ConnectionRefused => {
+                    FetchError::NoNode(endpoint.no_node_advice("--http"))
+                }
                 _ => error.into(),
             })?;
         // Send the IP address as the `Host` header. Without the password, the node rejects every host name but
@@ -424,23 +428,23 @@ async fn error_from_response(response: Response<Incoming>) -> FetchError {
 /// Starts a streamed download. Only the response's head has a timeout. Keep the returned connection alive while reading
 /// the body.
 pub(super) async fn open_stream(
-    address: &Endpoint,
+    endpoint: &Endpoint,
     method: Method,
     path: &str,
 ) -> Result<(Connection, Incoming), FetchError> {
-    let exchange = timeout(RESPONSE_TIMEOUT, send_request(address, method, path, None)).await;
+    let exchange = timeout(RESPONSE_TIMEOUT, send_request(endpoint, method, path, None)).await;
     let (connection, response) = exchange.unwrap_or(Err(FetchError::TimedOut))?;
     Ok((connection, response.into_body()))
 }
 
 /// Sends one request. On status 200, returns the response together with the connection that streams its body.
 async fn send_request(
-    address: &Endpoint,
+    endpoint: &Endpoint,
     method: Method,
     path: &str,
     body: Option<Body>,
 ) -> Result<(Connection, Response<Incoming>), FetchError> {
-    let mut connection = Connection::open(address).await?;
+    let mut connection = Connection::open(endpoint).await?;
     let response = connection.send(method, path, body).await?;
     match response.status() {
         StatusCode::OK => Ok((connection, response)),
@@ -448,50 +452,51 @@ async fn send_request(
     }
 }
 
-/// Posts a body and returns the response body. `within` is how long the node may take; the timeout adds a margin.
+/// Posts a body and returns the response body. `wait_max` is how long the node may take; the timeout adds a margin.
 pub(super) async fn post(
-    address: &Endpoint,
+    endpoint: &Endpoint,
     path: &str,
     body: Bytes,
-    within: Duration,
+    wait_max: Duration,
 ) -> Result<Bytes, FetchError> {
-    post_up_to(address, path, body, within, RESPONSE_BYTES_MAX).await
+    post_up_to(endpoint, path, body, wait_max, RESPONSE_BYTES_MAX).await
 }
 
 /// Like `post`, for a response of up to `bytes_max`.
 pub(super) async fn post_up_to(
-    address: &Endpoint,
+    endpoint: &Endpoint,
     path: &str,
     body: Bytes,
-    within: Duration,
+    wait_max: Duration,
     bytes_max: usize,
 ) -> Result<Bytes, FetchError> {
     let body = Full::new(body).map_err(|never| match never {}).boxed_unsync();
     let exchange = async {
-        let (_connection, response) = send_request(address, Method::POST, path, Some(body)).await?;
+        let (_connection, response) =
+            send_request(endpoint, Method::POST, path, Some(body)).await?;
         read_body_up_to(response, bytes_max).await
     };
-    timeout(within + RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(FetchError::TimedOut))
+    timeout(wait_max + RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(FetchError::TimedOut))
 }
 
-/// Requests JSON. The timeout is `within`, the time that the node was asked to wait, plus a margin.
+/// Requests JSON. The timeout is `wait_max`, the time that the node was asked to wait, plus a margin.
 pub(super) async fn fetch(
-    address: &Endpoint,
+    endpoint: &Endpoint,
     method: Method,
     path: &str,
-    within: Duration,
+    wait_max: Duration,
 ) -> Result<Value, FetchError> {
     let exchange = async {
-        let (_connection, response) = send_request(address, method, path, None).await?;
+        let (_connection, response) = send_request(endpoint, method, path, None).await?;
         Ok(serde_json::from_slice(&read_body(response).await?)?)
     };
-    timeout(within + RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(FetchError::TimedOut))
+    timeout(wait_max + RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(FetchError::TimedOut))
 }
 
 /// Waits up to `limit` for a node that may still be starting, and returns the time that is left.
 pub(super) async fn await_node(node: &Endpoint, limit: Duration) -> Result<Duration, FetchError> {
-    let began = Instant::now();
-    let remaining = || limit.saturating_sub(began.elapsed());
+    let began_at = Instant::now();
+    let remaining = || limit.saturating_sub(began_at.elapsed());
     while let Err(error) = open_stream(node, Method::GET, "/health").await {
         let may_be_starting = match &error {
             // Any HTTP response shows that the node has started.

@@ -393,13 +393,13 @@ pub(super) async fn run_with(given: Options) -> Exit {
 /// Checks, before any run, that the output files can be written and that no flag would overwrite another's file.
 /// Creates the directory of `--export`, but leaves no new file behind.
 fn check_outputs(options: &Options) -> Result<(), String> {
-    let (args, mut created) = (&options.args, Vec::new());
+    let (args, mut created_files) = (&options.args, Vec::new());
     let export = options.more.export.as_deref();
     export.map_or(Ok(()), std::fs::create_dir_all).map_err(export_failed)?;
     let mut files = options.outputs().filter(|path| !is_dash(path));
     let writable = files.try_for_each(|path| {
         let is_new = path.symlink_metadata().is_err();
-        created.extend(is_new.then_some(path));
+        created_files.extend(is_new.then_some(path));
         let opened = File::options().append(true).create(true).open(path);
         opened.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))
     });
@@ -412,7 +412,7 @@ fn check_outputs(options: &Options) -> Result<(), String> {
     let clashing_with_export =
         options.outputs().find(|path| export_tables().any(|table| same_file(&table, path)));
     // Ignore errors, because a file may not have been created.
-    created.into_iter().for_each(|path| drop(std::fs::remove_file(path)));
+    created_files.into_iter().for_each(|path| drop(std::fs::remove_file(path)));
     if let Some(path) = clashing_with_export {
         return Err(format!("--export also writes {}: choose another file", path.display()));
     }
@@ -447,12 +447,12 @@ fn write_outputs(
     html: &dyn Fn() -> String,
 ) -> Result<Exit, String> {
     let args = &options.args;
-    let stdout_taken = options.outputs().any(|path| is_dash(path));
-    let mut printed = Exit::Ok;
-    if stdout_taken {
+    let is_stdout_taken = options.outputs().any(|path| is_dash(path));
+    let mut print_exit = Exit::Ok;
+    if is_stdout_taken {
         eprint!("{}", text(terminal_columns(io::stderr())));
     } else {
-        printed = print(&text(terminal_columns(io::stdout())));
+        print_exit = print(&text(terminal_columns(io::stdout())));
     }
     if let Some(path) = &args.json {
         write_to(path, |to| to.write_all(json().as_bytes()))?;
@@ -463,10 +463,10 @@ fn write_outputs(
     if let Some(path) = &options.more.html {
         write_to(path, |to| to.write_all(html().as_bytes()))?;
         if !is_dash(path) {
-            super::report::announce(path);
+            super::report::announce_report(path);
         }
     }
-    Ok(printed)
+    Ok(print_exit)
 }
 
 /// Passes `write` the file at `path`, or standard output for `-`.

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::Exit;
 use super::client::{FetchError, HttpArgs, post_up_to};
 use super::exit::print;
-use crate::protocol::model::conflict::RECORDS_PER_KEY;
+use crate::protocol::model::conflict::RECORDS_PER_KEY_MAX;
 use crate::server::Exact;
 use crate::text::{counted, printable, quoted_start};
 
@@ -110,7 +110,7 @@ pub(super) async fn run(args: ConflictsArgs) -> Exit {
         Err(error) => return error.report(&args.peer.http),
     };
     let ConflictsResponse { conflicts, dropped, unanswered } = response;
-    let printed = if args.json {
+    let print_exit = if args.json {
         print(&String::from_utf8_lossy(&json))
     } else if !args.clear {
         print(&format_conflicts(conflicts, dropped))
@@ -122,7 +122,7 @@ pub(super) async fn run(args: ConflictsArgs) -> Exit {
     let lines = unanswered.iter().map(|it| format!("\n  {}: {}", printable(&it.name), it.error));
     let effect = if args.clear { "keep their records" } else { "may have other records" };
     match String::from_iter(lines) {
-        lines if lines.is_empty() || printed != Exit::Ok => printed,
+        lines if lines.is_empty() || print_exit != Exit::Ok => print_exit,
         lines => Exit::NotConverged.because(format!("these members {effect}:{lines}")),
     }
 }
@@ -174,7 +174,7 @@ fn format_conflicts(conflicts: Vec<Conflict>, dropped: u64) -> String {
         (1, 0) => text,
         (_, 0) => format!("{text}{count} conflicts\n"),
         _ => format!(
-            "{text}{}. At least {dropped} more, of any key, found no room: a node keeps {RECORDS_PER_KEY} per key.\n",
+            "{text}{}. At least {dropped} more, of any key, found no room: a node keeps {RECORDS_PER_KEY_MAX} per key.\n",
             counted(count, "conflict")
         ),
     }

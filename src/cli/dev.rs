@@ -172,7 +172,7 @@ enum Wake {
     /// The peer at this index has left the cluster.
     Left(usize),
     /// A peer was stopped or started.
-    Toggled,
+    StoppedOrStarted,
 }
 
 /// Runs the cluster until a shutdown signal, or until all peers have left.
@@ -205,19 +205,19 @@ pub async fn run(args: DevArgs) -> Exit {
     let is_announced = future::or(announce, interrupted).await;
     while is_announced && !peers.is_empty() {
         // Subscribe before updating the listeners, so that a stop or start in between is not missed.
-        let next_toggle = cluster.toggled();
+        let next_stop_or_start = cluster.next_stop_or_start();
         for peer in &mut peers {
             peer.update_resp_listener().await;
         }
-        let toggled = async {
-            next_toggle.await;
-            Wake::Toggled
+        let stopped_or_started = async {
+            next_stop_or_start.await;
+            Wake::StoppedOrStarted
         };
         let left = async { Wake::Left(wait_for_leave(&peers).await) };
-        match future::or(&mut shutdown_requested, future::or(left, toggled)).await {
+        match future::or(&mut shutdown_requested, future::or(left, stopped_or_started)).await {
             Wake::Shutdown => break,
             Wake::Left(index) => peers.remove(index).close().await,
-            Wake::Toggled => {}
+            Wake::StoppedOrStarted => {}
         }
     }
     // Close the peers concurrently, because each can wait a second or more for peers behind a cut or slow link.
@@ -231,8 +231,9 @@ pub async fn run(args: DevArgs) -> Exit {
 /// Waits until every node knows that all shards take requests. Returns at once in an unpartitioned cluster.
 async fn wait_for_shards(cluster: &Cluster) {
     let mut notice_at = Some(Instant::now() + FORMING_NOTICE_TIME);
-    let is_open = |node: &Node| node.layout().is_none() || node.router().table().table.is_formed();
-    while !cluster.nodes().iter().all(is_open) {
+    let sees_shards_open =
+        |node: &Node| node.layout().is_none() || node.router().table().table.is_formed();
+    while !cluster.nodes().iter().all(sees_shards_open) {
         if notice_at.take_if(|at| *at <= Instant::now()).is_some() {
             print("waiting for the shards to open…\n");
         }
@@ -338,14 +339,15 @@ async fn open_http_at(
     address: SocketAddr,
 ) -> std::io::Result<HttpListener> {
     let http = HttpListener::open_in(cluster, node.clone(), address, HttpAccess::default()).await?;
-    http.offer_comparison(super::compare::dashboard::compare);
+    http.enable_comparison(super::compare::dashboard::compare);
     Ok(http)
 }
 
 /// Formats the peers' addresses and some first commands. `has_http_flag` says whether the user gave `--http`.
 fn banner(peers: &[Peer], redis_cli: &str, has_http_flag: bool) -> String {
-    let is_shared = peers.iter().any(|peer| !peer.http.address().ip().is_loopback());
-    let audience = if is_shared { "other machines may watch" } else { "this machine only" };
+    let is_reachable_from_lan = peers.iter().any(|peer| !peer.http.address().ip().is_loopback());
+    let audience =
+        if is_reachable_from_lan { "other machines may watch" } else { "this machine only" };
     let mut lines = vec![format!(
         "quorumor {} · {} peers in memory, {audience}, until Ctrl-C\n",
         env!("CARGO_PKG_VERSION"),

@@ -38,8 +38,8 @@ const INITIAL_CODE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// How many times, and at what interval, binding the port is retried while the member closes the invitation of its
 /// `--create`.
-const PORT_TRIES: usize = 40;
-const PORT_INTERVAL: Duration = Duration::from_millis(50);
+const BIND_TRIES_MAX: usize = 40;
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `quorumor invite`.
 #[derive(Debug, Args)]
@@ -84,7 +84,7 @@ struct InvitingMember {
 
 impl InvitingMember {
     /// Describes a running node. Returns `None` if it has no secret.
-    fn of(node: &Node, settings: &Settings, guest: JoiningProgram) -> Option<Self> {
+    fn of(node: &Node, settings: &Settings, joining_program: JoiningProgram) -> Option<Self> {
         let (config, file) = (node.config(), settings.secret_file.clone()?);
         // The secret of a `--join --merge` is renamed once the merge has succeeded, so name its final path.
         let merging_directory =
@@ -104,7 +104,7 @@ impl InvitingMember {
             tag: config.secret.as_ref()?.discovery_tag(&config.cluster),
             settings: settings.shared_toml(node.layout()),
             data: data.map(|it| it.display().to_string()),
-            guest,
+            guest: joining_program,
             allows_faults: settings.allow_faults,
         })
     }
@@ -116,10 +116,10 @@ pub(super) fn register_route(
     http: &HttpListener,
     node: &Node,
     settings: &Settings,
-    guest: JoiningProgram,
+    joining_program: JoiningProgram,
 ) {
-    match InvitingMember::of(node, settings, guest).map(serde_json::to_value) {
-        Some(Ok(member)) => http.offer_invitation(member),
+    match InvitingMember::of(node, settings, joining_program).map(serde_json::to_value) {
+        Some(Ok(member)) => http.set_invitation(member),
         Some(Err(error)) => log::warn!("`quorumor invite` will not work for this node: {error}"),
         None => {}
     }
@@ -131,21 +131,21 @@ pub(super) async fn serve_initial(
     http: &HttpListener,
     node: &Node,
     settings: &Settings,
-    guest: JoiningProgram,
+    joining_program: JoiningProgram,
 ) {
-    let Some(member) = InvitingMember::of(node, settings, guest) else { return };
+    let Some(member) = InvitingMember::of(node, settings, joining_program) else { return };
     let replaced = http.invitation_replaced();
     let replaced = async {
         replaced.await;
         log::info!("the code above has ended, because `quorumor invite` has printed another");
     };
     let served = async {
-        if let Ok((admitted, Some((_, reason)))) =
+        if let Ok((admitted_count, Some((_, reason)))) =
             serve_invitation(&member, None, INITIAL_CODE_LIFETIME, None).await
         {
             log::info!(
                 "{reason}; {} joined. `quorumor invite` prints another code",
-                counted(admitted, "machine")
+                counted(admitted_count, "machine")
             );
         }
     };
@@ -158,7 +158,7 @@ pub(super) async fn run(args: InviteArgs) -> Exit {
 }
 
 async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
-    let (machines, lifetime) = (usize::from(args.machines.get()), args.expires.0);
+    let (machines_max, lifetime) = (usize::from(args.machines.get()), args.expires.0);
     if lifetime > CODE_LIFETIME_MAX {
         return Err(Exit::Usage.because("--expires is at most 2h; invite again for later machines"));
     }
@@ -167,22 +167,22 @@ async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
     let member = answer
         .and_then(|it| serde_json::from_value::<InvitingMember>(it).map_err(FetchError::Json));
     let member = member.map_err(|error| error.report(endpoint))?;
-    let (admitted, Some((exit, reason))) =
-        serve_invitation(&member, Some(machines), lifetime, Some(endpoint)).await?
+    let (admitted_count, Some((exit, reason))) =
+        serve_invitation(&member, Some(machines_max), lifetime, Some(endpoint)).await?
     else {
         return Ok(Exit::Ok);
     };
     Err(exit.because(format!(
-        "{reason}; {admitted} of {machines} joined. Run `quorumor invite` again for the rest"
+        "{reason}; {admitted_count} of {machines_max} joined. Run `quorumor invite` again for the rest"
     )))
 }
 
-/// Prints a code and admits up to `machines` machines, or any number for `None`. Returns the number admitted and,
+/// Prints a code and admits up to `machines_max` machines, or any number for `None`. Returns the number admitted and,
 /// unless the code was used up, the exit code and reason for its end. `endpoint` is the member's HTTP API, if this is a
 /// separate process.
 async fn serve_invitation(
     member: &InvitingMember,
-    machines: Option<usize>,
+    machines_max: Option<usize>,
     lifetime: Duration,
     endpoint: Option<&Endpoint>,
 ) -> Result<(usize, Option<(Exit, String)>), Exit> {
@@ -195,27 +195,31 @@ async fn serve_invitation(
             member.listen
         ))
     })?;
-    let printed = print(&instructions(member, code, machines, lifetime));
-    if printed != Exit::Ok {
-        return Err(printed);
+    let print_exit = print(&instructions(member, code, machines_max, lifetime));
+    if print_exit != Exit::Ok {
+        return Err(print_exit);
     }
     // Switch to non-blocking output. Selecting the code in a Windows console pauses the output, and a blocked print
     // would stall the invitation.
-    super::terminal::detach();
-    let (mut admitted, of_total) = (0, machines.map(|it| format!(" of {it}")).unwrap_or_default());
+    super::terminal::make_output_nonblocking();
+    let (mut admitted_count, of_total) =
+        (0, machines_max.map(|it| format!(" of {it}")).unwrap_or_default());
     // Each attempt is reported with the machine's name, or `None` if its code was wrong.
-    let served =
-        invitation.serve(&payload, machines.unwrap_or(usize::MAX), |(name, address)| match name {
+    let served = invitation.serve(
+        &payload,
+        machines_max.unwrap_or(usize::MAX),
+        |(name, address)| match name {
             Some(name) => {
-                admitted += 1;
+                admitted_count += 1;
                 print(&format!(
-                    "admitted {} at {} ({admitted}{of_total})\n",
+                    "admitted {} at {} ({admitted_count}{of_total})\n",
                     printable(&name),
                     address.ip()
                 ));
             }
             None => eprintln!("a wrong code from {}", address.ip()),
-        });
+        },
+    );
     let end = match served.await {
         InvitationEnd::UsedUp => None,
         InvitationEnd::TooManyGuesses => {
@@ -223,7 +227,7 @@ async fn serve_invitation(
         }
         InvitationEnd::Expired => Some((Exit::Failed, "the code has expired".to_owned())),
     };
-    Ok((admitted, end))
+    Ok((admitted_count, end))
 }
 
 /// Listens for joining machines. A member has one code at a time, so if the port is taken, this asks the member at
@@ -244,8 +248,8 @@ async fn open_invitation(
             .is_ok_and(|it| it["ended"] == true)
     {
         eprintln!("The code that --create has printed is no longer valid.");
-        for _ in 0..PORT_TRIES {
-            task::sleep(PORT_INTERVAL).await;
+        for _ in 0..BIND_TRIES_MAX {
+            task::sleep(BIND_RETRY_INTERVAL).await;
             opened = Invitation::open(address, code, lifetime).await;
             if !is_taken(&opened) {
                 break;
@@ -273,7 +277,7 @@ fn encode_payload(member: &InvitingMember) -> Result<Vec<u8>, Exit> {
 fn instructions(
     member: &InvitingMember,
     code: Code,
-    machines: Option<usize>,
+    machines_max: Option<usize>,
     lifetime: Duration,
 ) -> String {
     let peer = if member.is_detected { as_peers(member.listen) } else { printable(&member.peer) };
@@ -297,7 +301,7 @@ fn instructions(
     };
     format!(
         "On each new machine, run:\n\n{command}{loopback_warning}\nThe code admits {} to cluster {cluster}, for {} or until this command ends.\n",
-        machines.map_or("any machine".to_owned(), |it| counted(it, "machine")),
+        machines_max.map_or("any machine".to_owned(), |it| counted(it, "machine")),
         humantime::format_duration(lifetime)
     )
 }

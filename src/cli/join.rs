@@ -13,16 +13,16 @@ use super::instance::Instance;
 use super::node::siblings;
 use super::settings::{LookOnLan, Settings};
 use super::stored::{self, JoinFiles};
-pub(super) use crate::embed::joined::heading;
+pub(super) use crate::embed::joined::code_heading;
 use crate::embed::joined::{self, Admission, JoinError};
 use crate::net::invitation::Code;
 
 /// A join without `--peer` also tries the default ports of this many instances (`--instance N`) on this machine, in
 /// case the inviter runs in another folder.
-const LOCAL_INSTANCES: usize = 5;
+const LOCAL_INSTANCES_TRIED: usize = 5;
 
 /// This line in the stored settings marks a data directory that FaceTwit has joined or created.
-pub(super) const BY_FACETWIT: &str = "# `quorumor facetwit` starts as this member.\n";
+pub(super) const FACETWIT_MARK: &str = "# `quorumor facetwit` starts as this member.\n";
 
 /// The program that joins.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub(super) enum JoiningProgram {
     Node,
     /// FaceTwit's guided steps write keys and switch the mode, which could harm a cluster that has another purpose.
     /// When it is started without `--join` or `--secret-file`, it therefore resumes only from a directory that is
-    /// marked with `BY_FACETWIT`.
+    /// marked with `FACETWIT_MARK`.
     FaceTwit,
 }
 
@@ -42,11 +42,11 @@ pub(super) async fn resolve_settings(
     code: Option<Code>,
     program: JoiningProgram,
 ) -> Result<Settings, Exit> {
-    let stored = match code {
+    let join_files = match code {
         Some(code) => join(&settings, code, program).await?,
         None => JoinFiles::JOINED,
     };
-    stored.fill_settings(settings)
+    join_files.fill_settings(settings)
 }
 
 /// Whether the settings stored in `data` contain `line`.
@@ -64,26 +64,27 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     let data = stored::directory_for("--join", settings)?;
     // The stored settings begin with a line that names the redeemed code. Look for that line, so that the same command
     // restarts the node long after the code has expired.
-    let code_line = heading(code);
+    let code_line = code_heading(code);
     // With `--merge`, an existing secret must stay until the merge has worked. So the new one goes into separate files.
     let replaces_secret = settings.merge && JoinFiles::JOINED.secret_file(data).exists();
-    let target = if replaces_secret { JoinFiles::MERGING } else { JoinFiles::JOINED };
+    let target_files = if replaces_secret { JoinFiles::MERGING } else { JoinFiles::JOINED };
     let has_code =
         |files: &JoinFiles| files.has_line(data, &code_line) && files.secret_file(data).exists();
-    if let Some(stored) = [JoinFiles::JOINED, target].into_iter().find(has_code) {
-        return Ok(stored);
+    if let Some(join_files) = [JoinFiles::JOINED, target_files].into_iter().find(has_code) {
+        return Ok(join_files);
     }
     // Check the directory first, so that a failure does not use up the code.
-    let directory = stored::open(data)?;
+    let directory = stored::open_for_secret(data)?;
     check_unused(data, settings)?;
-    let Admission { inviter, secret, settings: shared } = redeem_code(settings, code).await?;
+    let Admission { inviter, secret, settings: shared_settings } =
+        redeem_code(settings, code).await?;
     let mut local_settings =
-        code_line + if program == JoiningProgram::FaceTwit { BY_FACETWIT } else { "" };
+        code_line + if program == JoiningProgram::FaceTwit { FACETWIT_MARK } else { "" };
     local_settings += &stored::name_toml(settings, data);
-    let text = local_settings + &shared;
+    let text = local_settings + &shared_settings;
     // Store only settings that this release can parse, or every later start would fail.
     toml::from_str::<Settings>(&text).map_err(|_| Exit::Failed.because(JoinError::Unreadable))?;
-    target.write(&directory, &secret, &text).map_err(|error| Exit::Failed.because(error))?;
+    target_files.write(&directory, &secret, &text).map_err(|error| Exit::Failed.because(error))?;
     if replaces_secret {
         eprintln!("merging through {inviter}; the former secret stays until that has worked")
     } else {
@@ -92,7 +93,7 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
             data.display()
         )
     }
-    Ok(target)
+    Ok(target_files)
 }
 
 /// Refuses a directory that has data or knows members, unless `--merge` is given. The new cluster's members would
@@ -125,17 +126,19 @@ async fn redeem_code(settings: &Settings, code: Code) -> Result<Admission, Exit>
     if settings.peer.iter().flatten().next().is_none() {
         addresses = siblings::running_addresses(settings);
         default_local_addresses
-            .extend(Instance::all().take(LOCAL_INSTANCES).map(siblings::default_address));
+            .extend(Instance::all().take(LOCAL_INSTANCES_TRIED).map(siblings::default_address));
     }
-    let lan = searches_lan.then(|| settings.listen_with_secret());
-    let failures = match joined::redeem(code, &name, default_local_addresses, addresses, lan).await
-    {
-        Ok(admission) => return Ok(admission),
-        Err(error @ JoinError::WrongCode) => return Err(Exit::Refused.because(error)),
-        Err(error @ JoinError::Unreadable) => return Err(Exit::Failed.because(error)),
-        Err(error @ JoinError::Denied) => return Err(Exit::Unreachable.because(error)),
-        Err(JoinError::NoInviter(failures)) => failures,
-    };
+    let lan_listen_address = searches_lan.then(|| settings.listen_with_secret());
+    let failures =
+        match joined::redeem(code, &name, default_local_addresses, addresses, lan_listen_address)
+            .await
+        {
+            Ok(admission) => return Ok(admission),
+            Err(error @ JoinError::WrongCode) => return Err(Exit::Refused.because(error)),
+            Err(error @ JoinError::Unreadable) => return Err(Exit::Failed.because(error)),
+            Err(error @ JoinError::Denied) => return Err(Exit::Unreachable.because(error)),
+            Err(JoinError::NoInviter(failures)) => failures,
+        };
     let mut text = failures.explain("`quorumor invite`", "--peer");
     let has_only_local_attempts = failures.0.keys().all(|address| address.ip().is_loopback());
     if searches_lan && has_only_local_attempts {

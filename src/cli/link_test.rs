@@ -31,7 +31,7 @@ pub(super) async fn run(endpoint: &Endpoint, json: bool, save: Option<&Path>) ->
     if let Some(path) = save {
         let (name, nodes) =
             (quoted(&printable(&path.display().to_string())).to_string(), network.members.len());
-        if let Err(error) = std::fs::write(path, network.profile()) {
+        if let Err(error) = std::fs::write(path, network.profile_toml()) {
             return Exit::Failed.because(format!("cannot write {name}: {error}"));
         }
         eprintln!(

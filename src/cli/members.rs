@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use super::Exit;
 use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
-use super::shards::follow_moves;
+use super::shards::print_moves_forever;
 use crate::text::short_id;
 
 /// How long a node may take to answer `/leave`. A node of a partitioned cluster waits up to a minute for its replicas
 /// to move before it answers.
-const LEAVE_TIME: Duration = Duration::from_secs(80);
+const LEAVE_WAIT_MAX: Duration = Duration::from_secs(80);
 
 /// Lists the cluster's members as one node sees them.
 #[derive(Debug, Args)]
@@ -82,7 +82,7 @@ pub struct RetireArgs {
 
 /// Lists the members.
 pub async fn list(mut args: MembersArgs) -> Exit {
-    args.peer.select(args.address.take());
+    args.peer.override_address(args.address.take());
     // A wait of zero means that the node should answer at once. `fetch` adds a margin to get its timeout.
     let answer = fetch(&args.peer.http, Method::GET, "/members", Duration::ZERO).await;
     args.peer.http.show(answer, args.json, members_table)
@@ -90,13 +90,13 @@ pub async fn list(mut args: MembersArgs) -> Exit {
 
 /// Asks a node to leave the cluster, or cancels its leave.
 pub async fn leave(mut args: LeaveArgs) -> Exit {
-    args.peer.select(args.address.take());
+    args.peer.override_address(args.address.take());
     let node = &args.peer.http;
     let (answer, outcome) = if args.cancel {
-        (fetch(node, Method::POST, "/stay", LEAVE_TIME).await, "stays")
+        (fetch(node, Method::POST, "/stay", LEAVE_WAIT_MAX).await, "stays")
     } else {
-        // `follow_moves` only prints progress, and never ends.
-        (future::or(await_leave(node), follow_moves(node)).await, "has left")
+        // `print_moves_forever` only prints progress, and never ends.
+        (future::or(await_leave(node), print_moves_forever(node)).await, "has left")
     };
     node.show(answer, args.json, |answer| {
         print_warning(answer);
@@ -108,7 +108,7 @@ pub async fn leave(mut args: LeaveArgs) -> Exit {
 async fn await_leave(node: &Endpoint) -> Result<Value, FetchError> {
     let mut path = "/leave";
     loop {
-        match fetch(node, Method::POST, path, LEAVE_TIME).await {
+        match fetch(node, Method::POST, path, LEAVE_WAIT_MAX).await {
             // The replicas are still moving, so ask again. Use `?wait`, which does not start a leave: if somebody has
             // cancelled the leave meanwhile, another `/leave` would restart it.
             Err(FetchError::Refused(StatusCode::ACCEPTED, _)) => path = "/leave?wait",
@@ -191,7 +191,7 @@ async fn take_address(args: &mut RetireArgs) -> Option<String> {
     if parse_member(last).is_ok() && is_absent(&args.peer.http, last.trim()).await {
         return None;
     }
-    args.peer.select(Some(address));
+    args.peer.override_address(Some(address));
     args.words.pop()
 }
 
@@ -243,13 +243,13 @@ fn members_table(members: &Value) -> String {
     let rows = members.iter().map(|member| {
         let number = |name: &str| member.get(name).and_then(Value::as_f64);
         let node = text_field(member, "node");
-        let this = member.get("this").and_then(Value::as_bool) == Some(true);
+        let is_this_node = member.get("this").and_then(Value::as_bool) == Some(true);
         let since = number("since_seconds").map(|seconds| Duration::from_secs(seconds as u64));
         let since = since.map(|since| humantime::format_duration(since).to_string());
         let round_trip = number("round_trip_ms").map(|ms| format!("{ms:.2} ms"));
         [
             short_id(node),
-            format!("{}{}", text_field(member, "name"), if this { " (this)" } else { "" }),
+            format!("{}{}", text_field(member, "name"), if is_this_node { " (this)" } else { "" }),
             text_field(member, "state").to_owned(),
             since.unwrap_or_else(|| "-".to_owned()),
             round_trip.unwrap_or_else(|| "-".to_owned()),

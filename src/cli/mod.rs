@@ -237,7 +237,7 @@ pub fn main() -> ExitCode {
     let _flush_guard = terminal::FlushOnDrop;
     // These commands run nodes for a long time, which a blocked terminal must not stall.
     if matches!(command, Command::Dev(_) | Command::Facetwit(_) | Command::Node(_)) {
-        terminal::detach();
+        terminal::make_output_nonblocking();
     }
     let has_many_peers = matches!(command, Command::Dev(_) | Command::Facetwit(_));
     logging::start(default_log_filter, has_many_peers);

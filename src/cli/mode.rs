@@ -91,33 +91,33 @@ pub(super) fn select_node(
         (Some(ModeOrAddress::Mode(mode)), address) => (Some(mode), address),
         (None, address) => (None, address),
     };
-    peer.select(address);
+    peer.override_address(address);
     Ok(mode)
 }
 
 /// Shows or switches the mode.
 pub async fn run(mut args: ModeArgs) -> Exit {
-    let to = match select_node(&mut args.peer, args.to.take(), args.address.take()) {
-        Ok(to) => to,
+    let target_mode = match select_node(&mut args.peer, args.to.take(), args.address.take()) {
+        Ok(target_mode) => target_mode,
         Err(exit) => return exit,
     };
-    let Some(to) = to else {
+    let Some(target_mode) = target_mode else {
         if args.dry_run || args.voters.is_some() || !args.without.is_empty() {
             return Exit::Usage.because("name the mode first: `quorumor mode strong ADDR`");
         }
-        return show(&args).await;
+        return show_mode(&args).await;
     };
-    if let (Mode::Eventual, Some(node)) = (to, args.without.first()) {
+    if let (Mode::Eventual, Some(node)) = (target_mode, args.without.first()) {
         return Exit::Usage.because(format!(
             "--without is for a switch to strong mode; a switch to eventual mode waits for no member. To remove {node} permanently, run `quorumor retire {node}`"
         ));
     }
-    let mut path = format!("/mode?to={to}");
+    let mut path = format!("/mode?to={target_mode}");
     for node in &args.without {
         path.push_str(&format!("&without={node}"));
     }
     if let Some(Voters(count)) = args.voters {
-        if to == Mode::Eventual {
+        if target_mode == Mode::Eventual {
             return Exit::Usage.because("--voters is for strong mode: eventual mode has no voters");
         }
         path.push_str(&format!("&voters={count}"));
@@ -125,8 +125,8 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     if args.dry_run {
         path.push_str("&dry-run");
     }
-    let switched = fetch(&args.peer.http, Method::POST, &path, SWITCH_TIMEOUT);
-    let answer = match future::or(switched, print_progress(&args)).await {
+    let switch_request = fetch(&args.peer.http, Method::POST, &path, SWITCH_TIMEOUT);
+    let answer = match future::or(switch_request, print_progress(&args)).await {
         Ok(answer) => answer,
         // A switch that fails has an error status, but its body is still a report.
         Err(error) => match failed_switch_report(&error) {
@@ -147,12 +147,12 @@ pub async fn run(mut args: ModeArgs) -> Exit {
         _ => Exit::NotConverged,
     };
     if args.json {
-        let printed = print(&format!("{answer:#}\n"));
-        return if printed == Exit::Ok { exit } else { printed };
+        let print_exit = print(&format!("{answer:#}\n"));
+        return if print_exit == Exit::Ok { exit } else { print_exit };
     }
     match exit {
         Exit::Ok => print(&format!("{}\n", field("text"))),
-        exit => match command_without(&args, &answer) {
+        exit => match command_excluding_absent(&args, &answer) {
             Some(command) => exit
                 .because(format!("{}.\nTo switch without them, run:\n  {command}", field("text"))),
             None => exit.because(field("text")),
@@ -161,7 +161,7 @@ pub async fn run(mut args: ModeArgs) -> Exit {
 }
 
 /// Returns the same command with `--without` for the members that the node reports as down, if there are any.
-fn command_without(args: &ModeArgs, report: &Value) -> Option<String> {
+fn command_excluding_absent(args: &ModeArgs, report: &Value) -> Option<String> {
     let absent = report.get("without")?.as_array().filter(|absent| !absent.is_empty())?;
     let members = absent.iter().map(|member| member.get("argument")?.as_str().map(quoted));
     let members = members.collect::<Option<Vec<_>>>()?.join(",");
@@ -205,7 +205,7 @@ fn progress_message(strong: &Value) -> Option<String> {
     are_requests_paused.then(|| "client requests are paused".to_owned())
 }
 
-async fn show(args: &ModeArgs) -> Exit {
+async fn show_mode(args: &ModeArgs) -> Exit {
     let status = fetch(&args.peer.http, Method::GET, "/status", Duration::ZERO).await;
     let strong = status.map(|status| status["strong"].clone());
     args.peer.http.show(strong, args.json, |strong| strong_text(strong).join("\n") + "\n")
@@ -246,7 +246,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
         lines.push(format!("voters       {}", voters.len()));
         for voter in &voters {
             let voter_field = |name: &str| voter.get(name).and_then(Value::as_str).unwrap_or("?");
-            let up = voter.get("up").and_then(Value::as_bool) == Some(true);
+            let is_up = voter.get("up").and_then(Value::as_bool) == Some(true);
             // A non-voter may not know which voter is the primary.
             let role = match primary {
                 "-" => "voter",
@@ -258,7 +258,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
                 None => "no report yet".to_owned(),
             };
             let is_joining = voter.get("joins").and_then(Value::as_bool) == Some(true);
-            let state = match (up, is_joining) {
+            let state = match (is_up, is_joining) {
                 (false, _) => "down".to_owned(),
                 (true, true) => "joining: it does not vote yet".to_owned(),
                 (true, false) => behind,

@@ -37,7 +37,7 @@ use crate::api::http::{HttpAccess, HttpListener, HttpSettings};
 use crate::api::resp::listener::RespListener;
 use crate::api::resp::settings::{CLIENTS_MAX, Password, Settings as RespSettings};
 use crate::api::resp::tls::Tls;
-use crate::embed::{DRAIN_TIME, INITIAL_VOTERS};
+use crate::embed::{DRAIN_TIMEOUT, INITIAL_VOTERS};
 use crate::net::invitation::Code;
 use crate::net::{self, Emulation, NodeIdentity, Secret};
 use crate::protocol::cell::VALUE_BYTES_MAX;
@@ -167,7 +167,7 @@ pub async fn run(args: NodeArgs) -> Exit {
     serving.http.close().await;
     // Only after a clean stop, give the peers time to receive this node's last writes.
     if exit == Exit::Ok {
-        serving.node.drain(DRAIN_TIME).await;
+        serving.node.drain(DRAIN_TIMEOUT).await;
     }
     serving.node.close().await;
     exit
@@ -177,8 +177,8 @@ pub async fn run(args: NodeArgs) -> Exit {
 /// waits a while before it does that (its *purge delay*). With large values it then keeps about 50 MB of freed memory,
 /// which a small limit has no room for.
 fn disable_purge_delay_if_low_memory(limit: Option<usize>) {
-    const TIGHT_BYTES_MAX: usize = 200 << 20;
-    if limit.is_some_and(|it| it <= TIGHT_BYTES_MAX)
+    const LOW_MEMORY_BYTES_MAX: usize = 200 << 20;
+    if limit.is_some_and(|it| it <= LOW_MEMORY_BYTES_MAX)
         && std::env::var_os("MIMALLOC_PURGE_DELAY").is_none()
     {
         mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
@@ -191,14 +191,15 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     let settings = args.settings.with_config_file(args.config.as_deref())?;
     check_not_in_use(&settings, args.create, args.join.is_some())?;
     // The banner describes the directory as it was found, so examine it before anything is stored in it.
-    let is_new = settings.data_directory().is_some_and(last_directory::is_new);
+    let is_new_directory = settings.data_directory().is_some_and(last_directory::is_new);
     let existing_data_notice =
         settings.data_directory().filter(|_| args.create).and_then(banner::describe_kept_data);
     if args.join.is_none() {
         siblings::copy_secret(&settings)?;
     }
     // `create` returns whether to invite other machines, which is so if the directory records no other member.
-    let prints_join_code = args.create && stored::create(&settings, stored::NO_HEADING)?;
+    let prints_join_code =
+        args.create && stored::store_secret_and_settings(&settings, stored::NO_HEADING)?;
     let settings = join::resolve_settings(settings, args.join, JoiningProgram::Node).await?;
     let settings = siblings::add_peers_and_shared_settings(settings);
     siblings::check_related(&settings)?;
@@ -209,12 +210,15 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     // machine's own name if that resolves to loopback (`OwnName`). For an in-memory node any `--listen` is enough,
     // because it is then taken for a throwaway node.
     let requires_secret = settings.data_directory().is_some() || settings.listen.is_none();
-    match (stored::missing_secret(&settings).filter(|_| requires_secret), settings.listen) {
+    match (stored::missing_secret_warning(&settings).filter(|_| requires_secret), settings.listen) {
         (Some(reason), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
             Err(Exit::Refused
                 .because(format!("{reason}. To run it alone, pass --listen 127.0.0.1")))
         }
-        _ => Ok((settings, StartContext { is_new, prints_join_code, existing_data_notice })),
+        _ => Ok((
+            settings,
+            StartContext { is_new_directory, prints_join_code, existing_data_notice },
+        )),
     }
 }
 
@@ -228,10 +232,10 @@ fn check_not_in_use(
     let data = settings.data_directory();
     // The default listen address depends on whether the node has a secret. `--create` and `--join` have not run yet, so
     // predict that.
-    let brings_secret = has_create_flag || has_join_flag || settings.secret_file.is_some();
+    let has_secret_from_flags = has_create_flag || has_join_flag || settings.secret_file.is_some();
     let is_locked = data.and_then(lock_holder).is_some();
     let has_secret =
-        brings_secret || data.is_some_and(|it| JoinFiles::JOINED.secret_file(it).exists());
+        has_secret_from_flags || data.is_some_and(|it| JoinFiles::JOINED.secret_file(it).exists());
     let addresses = |settings: &Settings| {
         [
             ("--listen", settings.listen_with(has_secret)),
@@ -242,12 +246,12 @@ fn check_not_in_use(
     let are_settings_valid = || {
         (has_secret || settings.listen_with(has_secret).ip().is_loopback())
             && settings.secret_file.as_deref().is_none_or(|file| Secret::read(file).is_ok())
-            && problems(settings).next().is_none()
+            && setting_problems(settings).next().is_none()
     };
     // If a running node has the directory, suggest the lowest free `--instance`.
-    let instance = siblings::lowest_free_instance(settings).filter(|_| is_locked);
-    let instance_addresses = addresses(&Settings { instance, ..settings.clone() });
-    let suggested_instance = instance.map(|instance| (instance, &instance_addresses[..]));
+    let free_instance = siblings::lowest_free_instance(settings).filter(|_| is_locked);
+    let instance_addresses = addresses(&Settings { instance: free_instance, ..settings.clone() });
+    let suggested_instance = free_instance.map(|instance| (instance, &instance_addresses[..]));
     // If the ports are taken, and this node has neither a cluster nor peers, the user probably wants it to join the
     // node that has those ports. So add a hint on how to do that. If the directory is locked, the report already
     // suggests an instance.
@@ -340,8 +344,8 @@ async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
                  lower --threads, or raise the limit with `ulimit -n`"
             )));
         }
-        room if room < clients_max => log::warn!(
-            "the limit on open files allows only {room} Redis clients; `ulimit -n` raises it"
+        clients_allowed if clients_allowed < clients_max => log::warn!(
+            "the limit on open files allows only {clients_allowed} Redis clients; `ulimit -n` raises it"
         ),
         _ => {}
     }
@@ -351,7 +355,7 @@ async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
             bind_error("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
     // Lets the dashboard run `compare`.
-    http.offer_comparison(super::compare::dashboard::compare);
+    http.enable_comparison(super::compare::dashboard::compare);
     invite::register_route(&http, &node, settings, JoiningProgram::Node);
     Ok(ServingNode { node, resp, http, tls })
 }
@@ -394,7 +398,7 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
 
     let mut config = NodeConfig::new(settings.name(), identity);
     config.listen = settings.listen();
-    config.discovery = settings.discovers();
+    config.discovery = settings.has_discovery();
     config.secret = secret;
     config.emulation = emulation(settings)?;
     if let Some(cluster) = &settings.cluster {
@@ -442,13 +446,15 @@ fn emulation(settings: &Settings) -> Result<Option<Emulation>, InvalidSetting> {
 
 /// Describes each invalid setting that would prevent a start. Each description comes with the name of the check under
 /// which `quorumor doctor` reports it.
-pub(super) fn problems(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
+pub(super) fn setting_problems(
+    settings: &Settings,
+) -> impl Iterator<Item = (&'static str, String)> {
     let checks = [
         ("password", http_access(settings).err()),
         ("tls", client_tls(settings).err()),
         ("profile", emulation(settings).err()),
         ("secret", second_secret(settings).err()),
-        ("settings", advertised(settings).err()),
+        ("settings", advertised_address(settings).err()),
         ("settings", storage_config(settings).err()),
         ("settings", layout(settings).err()),
         ("settings", value_limit(settings).err()),
@@ -481,7 +487,7 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
     Ok(StartOptions {
         consistency: settings.consistency,
         initial_voters: settings.voters.is_none().then_some(INITIAL_VOTERS),
-        advertise: advertised(settings)?,
+        advertise: advertised_address(settings)?,
         clock: settings.clock.unwrap_or_default(),
         second_secret: second_secret(settings)?,
         allow_faults: settings.allow_faults,
@@ -498,7 +504,7 @@ fn layout(settings: &Settings) -> Result<Option<Layout>, InvalidSetting> {
 }
 
 /// Validates `--advertise`.
-fn advertised(settings: &Settings) -> Result<Option<(String, u16)>, InvalidSetting> {
+fn advertised_address(settings: &Settings) -> Result<Option<(String, u16)>, InvalidSetting> {
     let Some(address) = &settings.advertise else { return Ok(None) };
     let ip = address.host.parse::<IpAddr>();
     if address.port == 0 || ip.is_ok_and(|ip| ip.is_unspecified() || ip.is_multicast()) {

@@ -64,7 +64,7 @@ pub struct OrphansArgs {
 
 /// Lists, applies or dismisses orphans.
 pub async fn run(mut args: OrphansArgs) -> Exit {
-    args.peer.select(args.address.take());
+    args.peer.override_address(args.address.take());
     if let Some(count) = args.dismiss {
         return dismiss(&args, count).await;
     }
@@ -72,7 +72,7 @@ pub async fn run(mut args: OrphansArgs) -> Exit {
         return apply(&args).await.unwrap_or_else(|error| error.report(&args.peer.http));
     }
     match list(&args).await {
-        Ok(written) => printed(written),
+        Ok(print_result) => printed(print_result),
         Err(error) => error.report(&args.peer.http),
     }
 }
@@ -87,7 +87,7 @@ async fn dismiss(args: &OrphansArgs, count: u64) -> Exit {
 async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
     let path = if args.overwrite { "/orphans/apply?overwrite" } else { "/orphans/apply" };
     let (_connection, mut body) = open_stream(&args.peer.http, Method::POST, path).await?;
-    let (mut buffer, mut written, mut has_conflicts) = (BytesMut::new(), Ok(()), false);
+    let (mut buffer, mut print_result, mut has_conflicts) = (BytesMut::new(), Ok(()), false);
     while let Some(json) = next_line(&mut body, &mut buffer).await? {
         // Each line names a skipped key, except the last, which has the totals `applied` and `remaining`.
         let line: Value = serde_json::from_slice(&json)?;
@@ -97,7 +97,7 @@ async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
             Some(applied) => format!("{} applied\n", counted(applied, "orphan")),
             None => skipped_line(&line),
         };
-        written = written.and_then(|()| io::stdout().write_all(text.as_bytes()));
+        print_result = print_result.and_then(|()| io::stdout().write_all(text.as_bytes()));
         let Some(remaining) = number("remaining") else {
             // `--overwrite` helps with any reason but the size.
             has_conflicts |= line.get("reason").is_some_and(|reason| reason != "too-large");
@@ -106,7 +106,7 @@ async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
         let not_applied = format!("{} not applied", counted(remaining, "orphan"));
         return Ok(match line.get("error").and_then(Value::as_str) {
             Some(error) => Exit::Failed.because(format!("{not_applied}: {error}. It is safe to try again")),
-            None if remaining == 0 => printed(written),
+            None if remaining == 0 => printed(print_result),
             None if has_conflicts => Exit::Refused.because(format!(
                 "{not_applied}: `quorumor orphans` shows them, and `--apply --overwrite` applies them anyway"
             )),
@@ -121,7 +121,7 @@ fn skipped_line(line: &Value) -> String {
     let key = line.get("key").and_then(quoted).unwrap_or_default();
     let database = line.get("database").and_then(Value::as_u64).filter(|number| *number > 0);
     let database = database.map(|number| format!(" in database {number}")).unwrap_or_default();
-    let why = match line.get("reason").and_then(Value::as_str) {
+    let reason = match line.get("reason").and_then(Value::as_str) {
         Some("other-type") => "it has another type now",
         Some("counter") => {
             "the counter may have been written or deleted since; --overwrite adds the orphan's whole count, including \
@@ -130,7 +130,7 @@ fn skipped_line(line: &Value) -> String {
         Some("too-large") => "its orphans are too large for one write",
         _ => "it has a newer write",
     };
-    format!("skipped {key}{database}: {why}\n")
+    format!("skipped {key}{database}: {reason}\n")
 }
 
 /// Prints each orphan as it arrives. A failure to write to standard output ends the listing, and is returned as the
@@ -163,12 +163,12 @@ async fn next_line(
     body: &mut Incoming,
     buffer: &mut BytesMut,
 ) -> Result<Option<Bytes>, FetchError> {
-    let mut searched = 0;
+    let mut searched_bytes = 0;
     while buffer.len() <= LINE_BYTES_MAX {
-        if let Some(end) = memchr::memchr(b'\n', buffer.get(searched..).unwrap_or_default()) {
-            return Ok(Some(buffer.split_to(searched + end + 1).freeze()));
+        if let Some(end) = memchr::memchr(b'\n', buffer.get(searched_bytes..).unwrap_or_default()) {
+            return Ok(Some(buffer.split_to(searched_bytes + end + 1).freeze()));
         }
-        searched = buffer.len();
+        searched_bytes = buffer.len();
         let Some(frame) = body.frame().await else { return Ok(None) };
         if let Ok(bytes) = frame?.into_data() {
             buffer.extend_from_slice(&bytes);
@@ -189,9 +189,9 @@ fn format_orphan(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
     let argument = |name: &str| orphan.get(name).and_then(quoted).map(|text| format!(" {text}"));
     let [key, field, value] =
         ["key", "field", "value"].map(|name| argument(name).unwrap_or_default());
-    // `adopted` says that the write has been applied since it was set aside.
-    let adopted = orphan.get("adopted").and_then(Value::as_bool) == Some(true);
-    let state = if adopted { "reapplied" } else { "not applied" };
+    // `is_reapplied` says that the write has been applied since it was set aside.
+    let is_reapplied = orphan.get("adopted").and_then(Value::as_bool) == Some(true);
+    let state = if is_reapplied { "reapplied" } else { "not applied" };
     // A node of 0.6.0 sends only the exact stamp.
     let stamp = orphan.get("stamp_text").and_then(Value::as_str).unwrap_or(text("stamp"));
     let change = text("change");

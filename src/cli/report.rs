@@ -11,7 +11,7 @@ use super::settings::parse;
 use crate::lab::output::html::handout;
 use crate::lab::output::{brief, html};
 use crate::lab::summary::ratios::Ratios;
-use crate::lab::summary::saved::{Comparison, File, Saved};
+use crate::lab::summary::saved::{Comparison, File, SavedReport};
 use crate::text::printable;
 
 #[derive(Debug, Args)]
@@ -66,7 +66,7 @@ pub(super) fn run(args: &ReportArgs) -> Exit {
     if let Err(error) = std::fs::write(&output, page) {
         return Exit::Failed.because(format!("cannot write {}: {error}", output.display()));
     }
-    announce(&output);
+    announce_report(&output);
     print(&text)
 }
 
@@ -76,15 +76,17 @@ fn render(args: &ReportArgs) -> Result<(String, String), String> {
     let mut comparisons = Vec::new();
     for path in args.inputs() {
         let unreadable = |error| format!("cannot read {}: {error}", path.display());
-        // Only comparisons at a fixed load (`Load`) can be drawn together. A file from `compare --peak` or `compare
+        // Only comparisons at a fixed load (`FixedRate`) can be drawn together. A file from `compare --peak` or `compare
         // lecture` is a report by itself.
         let single_file_report = match File::read(path).map_err(unreadable)? {
-            File::Report(Saved::Load(comparison)) => {
+            File::Report(SavedReport::FixedRate(comparison)) => {
                 let name = printable(&path.display().to_string());
                 comparisons.push(Comparison { name, ..comparison });
                 continue;
             }
-            File::Report(Saved::Peak(report)) => (handout::peak(&report), report.text(columns)),
+            File::Report(SavedReport::Peak(report)) => {
+                (handout::peak(&report), report.text(columns))
+            }
             File::Lecture(lecture, reports) => {
                 (handout::lecture(&lecture, &reports), brief::lecture(&lecture, &reports, columns))
             }
@@ -111,6 +113,6 @@ fn render(args: &ReportArgs) -> Result<(String, String), String> {
 }
 
 /// Tells the user where the report is.
-pub(super) fn announce(path: &Path) {
+pub(super) fn announce_report(path: &Path) {
     eprintln!("Wrote {}; open it in a browser.", printable(&path.display().to_string()));
 }

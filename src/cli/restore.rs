@@ -121,7 +121,7 @@ pub async fn run(mut args: RestoreArgs) -> Exit {
     match args.data.clone() {
         Some(data) => task::spawn_blocking(move || create_directory(&args, &data)).await,
         None if args.as_new => task::spawn_blocking(move || write_as_new(&args)).await,
-        None => send(args).await,
+        None => restore_into_node(args).await,
     }
 }
 
@@ -201,7 +201,7 @@ fn create_directory(args: &RestoreArgs, data: &Path) -> Exit {
 }
 
 /// Posts the backup to a node, and prints the result.
-async fn send(args: RestoreArgs) -> Exit {
+async fn restore_into_node(args: RestoreArgs) -> Exit {
     let file = &args.file;
     let (mut reader, length) = match open_backup(file) {
         Ok(opened) => opened,
@@ -230,7 +230,7 @@ async fn send(args: RestoreArgs) -> Exit {
         Ok(answer) => answer,
         Err(error) => return error.report(&args.peer.endpoint),
     };
-    let counts = describe(answer.counts, *count.lock());
+    let counts = describe_counts(answer.counts, *count.lock());
     let printed = if args.json {
         print(&json_text(&answer))
     } else if answer.error.is_none() {
@@ -258,15 +258,15 @@ async fn send(args: RestoreArgs) -> Exit {
 
 /// Formats the result. The node counts restored values, not keys, and a collection has many values, of which only some
 /// may be restored. So the text says how many keys were restored only if all values were, or if each key has one value.
-fn describe(Restored { restored, known, older, .. }: Restored, sent: KeyCount) -> String {
+fn describe_counts(Restored { restored, known, older, .. }: Restored, sent: KeyCount) -> String {
     let (keys, values) = (counted(sent.keys, "key"), sent.values);
-    let rest = format!("{known} already known, {older} superseded");
+    let not_restored = format!("{known} already known, {older} superseded");
     let text = if restored == values {
         format!("restored {keys}")
     } else if values == sent.keys {
-        format!("restored {restored} of {keys}; {rest}")
+        format!("restored {restored} of {keys}; {not_restored}")
     } else {
-        format!("restored {restored} of the {values} values in {keys}; {rest}")
+        format!("restored {restored} of the {values} values in {keys}; {not_restored}")
     };
     match sent.deleted {
         0 => text,
@@ -312,7 +312,7 @@ fn streamed_body(chunks: Receiver<io::Result<Bytes>>, bar: indicatif::ProgressBa
 }
 
 /// Sends the input to the channel in chunks, until it ends or fails or the receiver is dropped.
-fn read_chunks(mut reader: Box<dyn Read + Send>, to: &Sender<io::Result<Bytes>>) {
+fn read_chunks(mut reader: Box<dyn Read + Send>, sender: &Sender<io::Result<Bytes>>) {
     loop {
         let mut chunk = vec![0; CHUNK_BYTES];
         let read = match reader.read(&mut chunk) {
@@ -325,7 +325,7 @@ fn read_chunks(mut reader: Box<dyn Read + Send>, to: &Sender<io::Result<Bytes>>)
             Err(error) => Err(error),
         };
         let failed = read.is_err();
-        if to.send_blocking(read).is_err() || failed {
+        if sender.send_blocking(read).is_err() || failed {
             return;
         }
     }

@@ -47,8 +47,8 @@ pub(super) struct ShardsArgs {
 }
 
 pub(super) async fn run(mut args: ShardsArgs) -> Exit {
-    args.peer.select(args.address.take());
-    let (began, wait, mut last_progress) =
+    args.peer.override_address(args.address.take());
+    let (started_at, wait, mut last_progress) =
         (Instant::now(), args.wait.unwrap_or_default(), String::new());
     if args.wait.is_some()
         && let Err(error) = await_node(&args.peer.http, wait).await
@@ -56,9 +56,9 @@ pub(super) async fn run(mut args: ShardsArgs) -> Exit {
         return error.report(&args.peer.http);
     }
     let (answer, status) = loop {
-        let node_wait = wait.saturating_sub(began.elapsed()).min(POLL_TIMEOUT);
+        let node_wait = wait.saturating_sub(started_at.elapsed()).min(POLL_TIMEOUT);
         match fetch_shards(&args.peer.http, node_wait).await {
-            Ok((_, Some(status))) if !status.is_settled() && began.elapsed() < wait => {
+            Ok((_, Some(status))) if !status.is_settled() && started_at.elapsed() < wait => {
                 print_progress(&status, &mut last_progress);
             }
             Ok(answer) => break answer,
@@ -80,7 +80,7 @@ pub(super) async fn run(mut args: ShardsArgs) -> Exit {
 }
 
 /// Prints the progress of moves to standard error; never ends.
-pub(super) async fn follow_moves<T>(node: &Endpoint) -> T {
+pub(super) async fn print_moves_forever<T>(node: &Endpoint) -> T {
     let mut last_progress = String::new();
     loop {
         async_std::task::sleep(POLL_TIMEOUT).await;
@@ -116,7 +116,7 @@ fn with_distinct_names(mut status: ShardsStatus) -> ShardsStatus {
 }
 
 /// Prints the notices (the cluster's problems) and the moves to standard error. Skips the lines that the previous call
-/// printed, which `last_progress` holds.
+/// printed, which `progressed_at` holds.
 fn print_progress(status: &ShardsStatus, last_progress: &mut String) {
     let moves = status.shards.iter().flat_map(|shard| {
         let moving = shard.replicas.iter().filter(|it| it.role != ReplicaRole::Serving);
@@ -150,12 +150,12 @@ fn status_text(status: &ShardsStatus) -> String {
         status.mode
     );
     if !status.shards.is_empty() {
-        let head = ["SHARD", "SLOTS", "KEYS", "MODE", "REPLICAS (* PRIMARY)"];
+        let headings = ["SHARD", "SLOTS", "KEYS", "MODE", "REPLICAS (* PRIMARY)"];
         let rows = status.shards.iter().map(|shard| shard_row(shard, is_forming));
-        page += &format!("\n{}", aligned_table(head, rows));
+        page += &format!("\n{}", aligned_table(headings, rows));
     }
-    let head = ["NODE", "NAME", "STATE", "REPLICAS", "PRIMARIES", "KEYS", "MEMORY"];
-    page += &format!("\n{}", aligned_table(head, status.nodes.iter().map(node_row)));
+    let headings = ["NODE", "NAME", "STATE", "REPLICAS", "PRIMARIES", "KEYS", "MEMORY"];
+    page += &format!("\n{}", aligned_table(headings, status.nodes.iter().map(node_row)));
     if !status.notices.is_empty() {
         page.push('\n');
         page.extend(status.notices.iter().map(|notice| printable(&notice.text) + "\n"));

@@ -99,28 +99,32 @@ fn simulate_and_print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<E
     };
     let nodes = args.nodes.and_then(|nodes| usize::try_from(nodes).ok());
     let run_seed = |offset| {
-        let mut events = Story::default();
-        let (seed, trace) = (args.seed.wrapping_add(offset), args.trace.then_some(&mut events));
-        let (result, coverage) = scenario.run(seed, nodes, trace);
-        (events, result, coverage)
+        let mut story = Story::default();
+        let (seed, trace) = (args.seed.wrapping_add(offset), args.trace.then_some(&mut story));
+        let (verdict, coverage) = scenario.run(seed, nodes, trace);
+        (story, verdict, coverage)
     };
     let progress = runs_bar(args.seeds);
-    let (mut totals, mut results, mut written) = (SimulationTotals::default(), Vec::new(), Ok(()));
-    parallel::in_order(args.seeds, run_seed, |(events, result, coverage)| {
-        totals.add(&result, coverage);
+    let (mut totals, mut json_runs, mut print_result) =
+        (SimulationTotals::default(), Vec::new(), Ok(()));
+    parallel::in_order(args.seeds, run_seed, |(story, verdict, coverage)| {
+        totals.add(&verdict, coverage);
         if args.json {
-            results.push(Run { verdict: result.to_json(), coverage });
-        } else if args.trace || args.seeds == 1 || result.fault.is_some() {
-            let text = format!("{}{}", events.text(), describe(&result, coverage));
-            written = progress.suspend(|| out.write_all(text.as_bytes()));
+            json_runs.push(Run { verdict: verdict.to_json(), coverage });
+        } else if args.trace || args.seeds == 1 || verdict.fault.is_some() {
+            let text = format!("{}{}", story.text(), describe(&verdict, coverage));
+            print_result = progress.suspend(|| out.write_all(text.as_bytes()));
         }
         progress.inc(1);
-        if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if print_result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     progress.finish_and_clear();
-    written?;
+    print_result?;
     if args.json {
-        serde_json::to_writer_pretty(&mut *out, &Report { ok: totals.failed == 0, runs: results })?;
+        serde_json::to_writer_pretty(
+            &mut *out,
+            &Report { ok: totals.failed == 0, runs: json_runs },
+        )?;
         writeln!(out)?;
     } else if args.seeds > 1 {
         writeln!(out, "scenario {name}: {totals}")?;
@@ -129,33 +133,33 @@ fn simulate_and_print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<E
 }
 
 /// Summarizes one run in a few lines.
-fn describe(result: &Verdict, coverage: Option<Coverage>) -> String {
-    let total = result.tally.total();
+fn describe(verdict: &Verdict, coverage: Option<Coverage>) -> String {
+    let total = verdict.tally.total();
     let mut text = format!(
         "scenario {}, seed {}, {} nodes: {} writes, {} lost updates reported, {} messages of {} bytes\n",
-        result.scenario,
-        result.seed,
-        result.nodes,
-        result.writes,
-        result.conflicts,
+        verdict.scenario,
+        verdict.seed,
+        verdict.nodes,
+        verdict.writes,
+        verdict.conflicts,
         total.messages,
         total.bytes,
     );
-    if result.died > 0 {
-        text += &format!("{} versions were lost with their last replica\n", result.died);
+    if verdict.died > 0 {
+        text += &format!("{} versions were lost with their last replica\n", verdict.died);
     }
-    if result.switches > 0 {
-        text += &format!("the mode was switched {} times\n", result.switches);
+    if verdict.switches > 0 {
+        text += &format!("the mode was switched {} times\n", verdict.switches);
     }
-    if let Some(after) = result.converged_after {
+    if let Some(after) = verdict.converged_after {
         text += &format!("converged {after:.0?} after the last fault\n");
     }
     if let Some(coverage) = coverage {
         text += &format!("{coverage}\n");
     }
-    text += &match &result.fault {
+    text += &match &verdict.fault {
         None => "ok: all invariants held\n".to_owned(),
-        Some(fault) => format!("BROKEN: {fault}\nreplay: {}\n", result.replay()),
+        Some(fault) => format!("BROKEN: {fault}\nreplay: {}\n", verdict.replay()),
     };
     text
 }
@@ -173,13 +177,13 @@ struct SimulationTotals {
 }
 
 impl SimulationTotals {
-    fn add(&mut self, result: &Verdict, coverage: Option<Coverage>) {
+    fn add(&mut self, verdict: &Verdict, coverage: Option<Coverage>) {
         self.runs += 1;
-        self.failed += u64::from(result.fault.is_some());
-        self.writes += result.writes;
-        self.conflicts += result.conflicts;
-        self.switches += result.switches;
-        self.steps += result.steps;
+        self.failed += u64::from(verdict.fault.is_some());
+        self.writes += verdict.writes;
+        self.conflicts += verdict.conflicts;
+        self.switches += verdict.switches;
+        self.steps += verdict.steps;
         if let Some(coverage) = coverage {
             *self.coverage.get_or_insert_default() += coverage;
         }

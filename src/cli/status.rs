@@ -121,7 +121,7 @@ fn status_text(status: &Value) -> String {
     if status.get("filling").and_then(Value::as_bool) == Some(true) {
         lines.push("resync       in progress".to_owned());
     }
-    lines.extend(sync_text(status));
+    lines.extend(full_sync_text(status));
     lines.extend(collection_text(status));
     lines.extend(backlog_text(status));
     lines.extend(orphans_text(status));
@@ -177,8 +177,8 @@ fn overview_text(status: &Value) -> Vec<String> {
     if let Some(layout) = status.get("layout") {
         let count = |name: &str| layout.get(name).and_then(Value::as_u64).unwrap_or_default();
         let (shards, replicas) = (count("shards"), counted(count("replicas"), "replica"));
-        let rest = "figures here cover this node's replicas (see `quorumor shards`)";
-        lines.insert(2, format!("shards       {shards}, {replicas} each; {rest}"));
+        let note = "figures here cover this node's replicas (see `quorumor shards`)";
+        lines.insert(2, format!("shards       {shards}, {replicas} each; {note}"));
     }
     lines
 }
@@ -206,11 +206,11 @@ fn peer_text(status: &Value, peer: &Value) -> String {
         Some(true) => ", resyncing",
         _ => "",
     };
-    let writes = peer.get("behind_writes").and_then(Value::as_u64);
-    let seconds = peer.get("behind_seconds").and_then(Value::as_f64);
-    let behind = match (writes, seconds) {
-        (Some(writes), Some(seconds)) => {
-            format!(", {} behind {seconds:.1} s ago", counted(writes, "write"))
+    let writes_behind = peer.get("behind_writes").and_then(Value::as_u64);
+    let measured_seconds_ago = peer.get("behind_seconds").and_then(Value::as_f64);
+    let behind = match (writes_behind, measured_seconds_ago) {
+        (Some(writes_behind), Some(measured_seconds_ago)) => {
+            format!(", {} behind {measured_seconds_ago:.1} s ago", counted(writes_behind, "write"))
         }
         _ => String::new(),
     };
@@ -261,7 +261,7 @@ fn unlinked_text(status: &Value) -> Vec<String> {
 }
 
 /// Formats the progress of a full sync or a long catch-up (`fill` in the JSON), if one is running.
-fn sync_text(status: &Value) -> Option<String> {
+fn full_sync_text(status: &Value) -> Option<String> {
     let progress = status.get("fill")?.as_object()?;
     let number = |name: &str| progress.get(name).and_then(Value::as_f64).unwrap_or_default();
     Some(format!(

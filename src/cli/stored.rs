@@ -15,14 +15,14 @@ use super::Exit;
 use super::node::{name_problem, occupied};
 use super::settings::{Settings, parse};
 pub(super) use crate::embed::joined::{JoinFiles, is_used};
-use crate::embed::joined::{hides_secret, knows_members, toml_line};
+use crate::embed::joined::{can_protect_secret, knows_members, toml_line};
 use crate::net::Secret;
 use crate::server::Node;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::storage::{Directory, lock_holder};
 use crate::{system, task};
 
-/// The `heading` to pass to `create` if the settings file needs no comment at its top.
+/// The `heading` to pass to `store_secret_and_settings` if the settings file needs no comment at its top.
 pub(super) const NO_HEADING: &str = "";
 
 /// How often a merging node checks whether it has linked with its new cluster.
@@ -89,11 +89,11 @@ pub(super) fn directory_for<'a>(flag: &str, settings: &'a Settings) -> Result<&'
 }
 
 /// Opens a data directory for storing a secret. Fails if it is in use, or cannot hide a file from other accounts.
-pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
+pub(super) fn open_for_secret(data: &Path) -> Result<Directory, Exit> {
     occupied::check_owner(data)?;
     let directory = Directory::open(data).map_err(|error| Exit::Failed.because(error))?;
     let name = data.display();
-    match hides_secret(data) {
+    match can_protect_secret(data) {
         Ok(true) => Ok(directory),
         Ok(false) => Err(Exit::Refused.because(format!(
             "{name} is on a drive that cannot hide the secret from other accounts, such as a shared folder or WSL's \
@@ -112,7 +112,7 @@ pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
 ///
 /// Returns whether the node should print a code for joining, which is the case if the directory records no other
 /// member.
-pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
+pub(super) fn store_secret_and_settings(settings: &Settings, heading: &str) -> Result<bool, Exit> {
     // Validate before storing, because an invalid name would make later starts fail.
     if let Some(invalid) = name_problem("--cluster", settings.cluster.as_deref()) {
         return Err(invalid.into());
@@ -121,14 +121,14 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
     if JoinFiles::JOINED.secret_file(data).exists() {
         refuse_differences(settings, data)?;
     } else {
-        if let Some(why) = missing_secret(settings) {
+        if let Some(why) = missing_secret_warning(settings) {
             return Err(Exit::Refused.because(why));
         }
         let layout = parse::layout(settings.shards, settings.replicas)
             .map_err(|why| Exit::Usage.because(why))?;
         let secret = settings.secret_file.as_deref().map_or_else(Secret::generate, Secret::read);
         let secret = secret.map_err(|error| Exit::Refused.because(error))?;
-        let directory = open(data)?;
+        let directory = open_for_secret(data)?;
         // A directory with a journal already has a layout (`--shards` and `--replicas`), so store none for it.
         let layout = layout.filter(|_| !directory.has_journal().unwrap_or(true));
         let text = heading.to_owned() + &name_toml(settings, data) + &settings.shared_toml(layout);
@@ -159,14 +159,14 @@ fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
     {
         return refuse("secret-file", &secret_path);
     }
-    let stored = Settings::read(&settings_path)?.shared();
-    let differing = settings.shared().into_iter().find(|given| !stored.contains(given));
+    let stored = Settings::read(&settings_path)?.shared_settings();
+    let differing = settings.shared_settings().into_iter().find(|given| !stored.contains(given));
     differing.map_or(Ok(()), |(flag, _)| refuse(flag, &settings_path))
 }
 
 /// Returns a warning if `settings` have no secret, but the data directory was used with one. For an in-memory node, see
 /// `ignored_member_warning`.
-pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
+pub(super) fn missing_secret_warning(settings: &Settings) -> Option<String> {
     if settings.secret_file.is_some() {
         return None;
     }

@@ -1,6 +1,6 @@
 //! Writes to stdout and stderr on dedicated threads, so that a paused terminal or a full pipe cannot block a node.
 //!
-//! Log output always goes through these queues. A long-running command calls `detach`, after which `exit::print` and
+//! Log output always goes through these queues. A long-running command calls `make_output_nonblocking`, after which `exit::print` and
 //! `eprintln!` do too. A full queue drops its oldest lines, so that it keeps a process's final messages.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -30,7 +30,7 @@ pub(super) static STDOUT: Stream = Stream::new(|bytes| {
 });
 pub(super) static STDERR: Stream = Stream::new(|bytes| io::stderr().write_all(bytes));
 
-static IS_DETACHED: AtomicBool = AtomicBool::new(false);
+static IS_NONBLOCKING: AtomicBool = AtomicBool::new(false);
 
 /// An output behind a bounded queue.
 pub(super) struct Stream {
@@ -56,8 +56,8 @@ struct Queue {
 pub(super) struct FlushOnDrop;
 
 /// Routes all further output and panic messages through the queues, so that they never block.
-pub(super) fn detach() {
-    IS_DETACHED.store(true, Ordering::Relaxed);
+pub(super) fn make_output_nonblocking() {
+    IS_NONBLOCKING.store(true, Ordering::Relaxed);
     std::panic::set_hook(Box::new(|panic| {
         let (thread, backtrace) = (thread::current(), Backtrace::capture());
         let mut text = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
@@ -94,9 +94,9 @@ impl Stream {
         }
     }
 
-    /// Writes at once, or queues the text after [`detach`].
+    /// Writes at once, or queues the text after [`make_output_nonblocking`].
     pub(super) fn print(&'static self, text: &str) -> io::Result<()> {
-        if !IS_DETACHED.load(Ordering::Relaxed) {
+        if !IS_NONBLOCKING.load(Ordering::Relaxed) {
             return (self.sink)(text.as_bytes());
         }
         self.push(text.as_bytes());
@@ -105,7 +105,9 @@ impl Stream {
 
     /// Queues a text, and drops the oldest ones if the queue is full.
     fn push(&'static self, text: &[u8]) {
-        let spawn = || thread::Builder::new().name("output".to_owned()).spawn(|| self.drain());
+        let spawn = || {
+            thread::Builder::new().name("output".to_owned()).spawn(|| self.write_queued_forever())
+        };
         if !*self.has_thread.get_or_init(|| spawn().is_ok()) {
             // Write directly, so that a process that cannot start threads can still report that.
             return drop((self.sink)(text));
@@ -123,7 +125,7 @@ impl Stream {
     }
 
     /// The output thread's loop. It writes without holding the lock, so that `push` never blocks.
-    fn drain(&self) {
+    fn write_queued_forever(&self) {
         let mut queue = self.queue.lock();
         loop {
             let next = queue.pop();

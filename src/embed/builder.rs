@@ -39,7 +39,7 @@ pub struct Builder {
     cluster: Option<String>,
     data_dir: Option<PathBuf>,
     syncs_every_write: bool,
-    merges: bool,
+    allows_merge: bool,
     secret_file: Option<PathBuf>,
     /// Set by `create` or `join`, which obtain the secret without a secret file.
     enrollment: Option<Enrollment>,
@@ -67,7 +67,7 @@ impl Builder {
             cluster: None,
             data_dir: None,
             syncs_every_write: false,
-            merges: false,
+            allows_merge: false,
             secret_file: None,
             enrollment: None,
             clock: None,
@@ -163,7 +163,7 @@ impl Builder {
     /// Links with peers even if the data directory was used with another secret or cluster name and has no
     /// member in common with them. Each side can then overwrite and delete the other's keys.
     pub fn merge(self, enabled: bool) -> Self {
-        Self { merges: enabled, ..self }
+        Self { allows_merge: enabled, ..self }
     }
 
     /// Sets the mode of a new cluster. An existing cluster switches once a majority of its members have
@@ -221,7 +221,7 @@ impl Builder {
         let peers = self.parsed_peers().map_err(Error::Invalid)?;
         let options = StartOptions {
             consistency: self.consistency,
-            merge: self.merges,
+            merge: self.allows_merge,
             clock: self.clock.unwrap_or_default(),
             initial_voters: self.voters.is_none().then_some(INITIAL_VOTERS),
             layout: self.requested_layout().map_err(Error::Invalid)?,
@@ -241,7 +241,7 @@ impl Builder {
             node.dial_host(&host, port);
         }
         let inviter = Inviter::new(self.shared_toml(node.layout()));
-        Ok(Db::run(node, listeners, inviter))
+        Ok(Db::spawn(node, listeners, inviter))
     }
 
     fn parsed_peers(&self) -> Result<Vec<(String, u16)>, String> {

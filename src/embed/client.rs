@@ -78,7 +78,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<Receipt, Error> {
-        self.put(argument(&key), argument(&value), Expiry::None).await
+        self.set_with_expiry(argument(&key), argument(&value), Expiry::None).await
     }
 
     /// Returns the value that [`set_typed`](Self::set_typed) wrote, up to 128 levels deep, or 384 if
@@ -126,7 +126,7 @@ impl Client {
                 "a TTL of {ttl:?} is out of range: give at least 1 ms, or use `set` for no expiry"
             )));
         };
-        self.put(argument(&key), argument(&value), Expiry::Ends(Ends::After(ms))).await
+        self.set_with_expiry(argument(&key), argument(&value), Expiry::Ends(Ends::After(ms))).await
     }
 
     /// Deletes a key of any type, and returns whether it existed.
@@ -146,7 +146,7 @@ impl Client {
     ) -> Result<bool, Error> {
         let (key, value) = (argument(&key), argument(&value));
         for _ in 0..COMPARE_ATTEMPTS_MAX {
-            let (current, version) = self.get_with_version(key).await?;
+            let (current, watch_hash) = self.get_with_watch_hash(key).await?;
             if self.0.node.mode() == Mode::Eventual {
                 return Err(Error::NeedsStrong);
             }
@@ -154,8 +154,8 @@ impl Client {
                 return Ok(false);
             }
             let operations = vec![Operation::set(key, value, Expiry::None)];
-            let guarded = Operation::Batch { watched: vec![(key, version)], operations };
-            match self.execute(&guarded).await? {
+            let watched_set = Operation::Batch { watched: vec![(key, watch_hash)], operations };
+            match self.execute(&watched_set).await? {
                 // As with `WATCH`, a null array means that the key has changed since it was read. Compare again.
                 Answer::NilArray => {}
                 answer => return into_array::<1>(answer).map(|_| true),
@@ -303,7 +303,7 @@ impl Client {
         Ok(self.0.execute(operation).await?.0)
     }
 
-    async fn put(
+    async fn set_with_expiry(
         &self,
         key: Argument<'_>,
         value: Argument<'_>,
@@ -318,16 +318,16 @@ impl Client {
     }
 
     /// Reads a string together with the hash that `WATCH` compares, at one instant.
-    async fn get_with_version(
+    async fn get_with_watch_hash(
         &self,
         key: Argument<'_>,
     ) -> Result<(Option<Vec<u8>>, Version), Error> {
         let operations =
             vec![Operation::Text(Text::Get(key)), Operation::Keys(Keys::Versions(vec![key]))];
         let both = Operation::Batch { watched: Vec::new(), operations };
-        let [value, versions] = into_array(self.execute(&both).await?)?;
-        let [version] = into_array(versions)?;
-        Ok((into_optional_string(value)?, Version(into_integer(version)?.cast_unsigned())))
+        let [value, watch_hashes] = into_array(self.execute(&both).await?)?;
+        let [watch_hash] = into_array(watch_hashes)?;
+        Ok((into_optional_string(value)?, Version(into_integer(watch_hash)?.cast_unsigned())))
     }
 }
 

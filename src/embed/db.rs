@@ -27,10 +27,10 @@ use crate::server::{Cluster, Conflicts, Node, SwitchOptions};
 use crate::task;
 
 /// How long a stopping node hands data over: less than the 30 s that Kubernetes allows by default.
-pub(crate) const DRAIN_TIME: Duration = Duration::from_secs(25);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// How long one query for the peers' digests lasts before it is repeated.
-const AGREEMENT_TIME: Duration = Duration::from_secs(1);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cluster member that runs in this process. Its data commands are those of [`Client`].
 ///
@@ -233,7 +233,7 @@ impl Db {
     /// never happen while clients keep writing.
     pub async fn wait_converged(&self, within: Duration) -> Result<(), Error> {
         let converged = async {
-            while !self.node().agreement(Instant::now() + AGREEMENT_TIME).await.is_unanimous() {}
+            while !self.node().agreement(Instant::now() + AGREEMENT_TIMEOUT).await.is_unanimous() {}
         };
         let outcome = self.with_timeout(within, converged).await?;
         outcome.ok_or_else(|| Error::Timeout("the peers differ, or none is linked".to_owned()))
@@ -257,9 +257,9 @@ impl Db {
     }
 
     /// Takes over a started node and its listeners, and spawns the task that shuts them down.
-    pub(super) fn run(node: Node, listeners: Listeners, inviter: Inviter) -> Self {
+    pub(super) fn spawn(node: Node, listeners: Listeners, inviter: Inviter) -> Self {
         let (stop, stop_requested) = channel::bounded(1);
-        let (done, stopped) = channel::bounded::<()>(1);
+        let (stopped_sender, stopped) = channel::bounded::<()>(1);
         let shutdown = ShutdownSignal { stop, stopped };
         let db = Self {
             client: Client(Arc::new(MemberHandle::new(
@@ -276,19 +276,19 @@ impl Db {
         task::spawn(async move {
             // `reason` is `None` if the program has requested the stop, by `close` or by dropping the last handle.
             let requested = async { stop_requested.recv().await.ok().and(None) };
-            let reason = requested.or(async { Some(wait_for_own_stop(&node).await) }).await;
+            let reason = requested.or(async { Some(wait_for_stop_reason(&node).await) }).await;
             stop_requested.close();
             inviter.end().await;
             listeners.close().await;
             match reason {
-                None => node.drain(DRAIN_TIME).await,
+                None => node.drain(DRAIN_TIMEOUT).await,
                 Some(reason) => {
                     log::warn!("stopping: {reason}");
                     stop_reason.get_or_init(|| reason);
                 }
             }
             node.close().await;
-            drop(done);
+            drop(stopped_sender);
         });
         db
     }
@@ -305,7 +305,8 @@ impl Db {
         let reason = node.unready().await;
         if reason.is_none() && layout.is_some() {
             // Counting the keys shows whether every shard answers.
-            let size = node.requests().execute(Operation::Keys(Keys::Size)).await.checked();
+            let size =
+                node.requests().execute(Operation::Keys(Keys::Size)).await.into_checked_answer();
             return size.err().map(|error| error.to_string());
         }
         reason.or_else(|| match self.node().status().strong.missing_to_start {
@@ -317,12 +318,12 @@ impl Db {
     /// Runs `wait`. Returns `None` if the time runs out.
     async fn with_timeout(
         &self,
-        time: Duration,
+        within: Duration,
         wait: impl Future<Output = ()>,
     ) -> Result<Option<()>, Error> {
         self.client.0.check_running()?;
         self.shutdown
-            .run_until_stopped(timeout(time, Box::pin(wait)))
+            .run_until_stopped(timeout(within, Box::pin(wait)))
             .await
             .map(Result::ok)
             .ok_or(Error::Closed)
@@ -339,7 +340,7 @@ impl Deref for Db {
 
 /// Waits until the node has to stop by itself, and returns the reason: it has left the cluster, an older node has its
 /// identity (`gave_way`), or it cannot read the replicated log (`halted`).
-async fn wait_for_own_stop(node: &Node) -> String {
+async fn wait_for_stop_reason(node: &Node) -> String {
     let left = async {
         node.left().await;
         "the node has left the cluster".to_owned()

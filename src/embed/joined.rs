@@ -25,7 +25,7 @@ use crate::text::{self, SMALL_FILE_BYTES_MAX};
 pub(crate) const CODE_LIFETIME_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// How many times the LAN is searched for the inviter. Each search takes about 2 s.
-const SEARCHES: usize = 3;
+const LAN_SEARCHES_MAX: usize = 3;
 
 /// The payload of an invitation, encoded as MessagePack with field names.
 #[derive(Serialize, Deserialize)]
@@ -106,20 +106,20 @@ impl InvitationPayload {
 
 /// Exchanges `code` for the cluster's secret and settings, at the inviter. `name` is this node's name.
 ///
-/// The first attempt tries `likely_addresses`, which are guesses, and `addresses`. If no inviter is found and `lan` is
-/// `Some`, searches the LAN up to `SEARCHES` times; `lan` is then this node's listen address. The error mentions a
+/// The first attempt tries `guessed_addresses`, which are guesses, and `addresses`. If no inviter is found and `lan_listen_address` is
+/// `Some`, searches the LAN up to `LAN_SEARCHES_MAX` times; `lan_listen_address` is then this node's listen address. The error mentions a
 /// guessed address only if an inviter answered there.
 pub(crate) async fn redeem(
     code: Code,
     name: &str,
-    mut likely_addresses: Vec<SocketAddr>,
+    mut guessed_addresses: Vec<SocketAddr>,
     mut addresses: Vec<SocketAddr>,
-    lan: Option<SocketAddr>,
+    lan_listen_address: Option<SocketAddr>,
 ) -> Result<Admission, JoinError> {
-    let mut searches = lan.into_iter().cycle().take(SEARCHES);
+    let mut searches = lan_listen_address.into_iter().cycle().take(LAN_SEARCHES_MAX);
     let mut failures = InviterFailures::default();
     let (inviter, payload) = loop {
-        let tried = [std::mem::take(&mut likely_addresses), addresses.clone()].concat();
+        let tried = [std::mem::take(&mut guessed_addresses), addresses.clone()].concat();
         match invitation::redeem(code, name, &tried).await {
             Ok(redeemed) => break redeemed,
             Err(RedeemError::WrongCode) => return Err(JoinError::WrongCode),
@@ -133,7 +133,7 @@ pub(crate) async fn redeem(
         let Some(listen) = searches.next() else {
             // The operating system may deny this program access to the LAN, which has its own remedy.
             let is_denied = !failures.0.values().any(InviterFailure::reached_inviter)
-                && lan.is_some_and(is_lan_denied);
+                && lan_listen_address.is_some_and(is_lan_denied);
             return Err(if is_denied { JoinError::Denied } else { JoinError::NoInviter(failures) });
         };
         addresses = invitation::browse(listen).await;
@@ -150,7 +150,7 @@ pub(crate) async fn redeem(
 
 /// Returns the comment line that begins the settings file. It names `code`, so that a restart with the same code
 /// recognizes it as already redeemed.
-pub(crate) fn heading(code: Code) -> String {
+pub(crate) fn code_heading(code: Code) -> String {
     format!("# The settings of the cluster that was joined with {code}.\n")
 }
 
@@ -169,7 +169,7 @@ pub(crate) fn toml_line(name: &str, value: String) -> String {
 
 /// Whether the file system of `data` can keep other accounts from reading a secret file. It tries that with a test
 /// file.
-pub(crate) fn hides_secret(data: &Path) -> io::Result<bool> {
+pub(crate) fn can_protect_secret(data: &Path) -> io::Result<bool> {
     let test_file = data.join("joined.probe.new");
     let exposed = system::create_secret(&test_file).and_then(|file| system::exposed_mode(&file));
     // If this fails, the next start removes the file.

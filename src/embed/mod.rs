@@ -28,7 +28,7 @@ pub use batch::Batch;
 pub use builder::Builder;
 pub(crate) use builder::{INITIAL_VOTERS, PEER_PORT};
 pub use client::{Client, Receipt};
-pub(crate) use db::DRAIN_TIME;
+pub(crate) use db::DRAIN_TIMEOUT;
 pub use db::Db;
 pub use error::Error;
 pub use scan::{Entries, Scan};

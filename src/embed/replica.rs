@@ -39,7 +39,7 @@ pub(super) struct MemberHandle {
     /// Whether the node had no keys when this handle was created. If such a node expects peers, reads wait for its
     /// first link. They do so even if it has keys by now, because those can only be its own writes, and it still has
     /// none of the cluster's data.
-    began_empty: bool,
+    was_empty_at_start: bool,
     /// The writes made through this handle, for `Db::wait_replicated`.
     pub(super) writes: Mutex<Writes>,
 }
@@ -73,22 +73,22 @@ impl ShutdownSignal {
 }
 
 /// An answer, and the stamp and last dot of what was written.
-type Executed = (Answer, Option<(Stamp, Dot)>);
+type AnswerAndWrite = (Answer, Option<(Stamp, Dot)>);
 
 impl MemberHandle {
     pub(super) fn new(node: Node, location: Location) -> Self {
-        let began_empty = node.enter().shard().store().keys_live() == 0;
+        let was_empty_at_start = node.enter().shard().store().keys_live() == 0;
         Self {
             node,
             location,
-            began_empty,
+            was_empty_at_start,
             has_caught_up: AtomicBool::new(false),
             writes: Mutex::default(),
         }
     }
 
     /// Executes an operation in this process or at the remote member.
-    pub(super) async fn execute(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
+    pub(super) async fn execute(&self, operation: &Operation<'_>) -> Result<AnswerAndWrite, Error> {
         let result = match &self.location {
             Location::Remote(cluster, peer) => match cluster.execute_at(*peer, operation).await {
                 Ok(outcome) => Ok((outcome.answer, outcome.written)),
@@ -100,7 +100,7 @@ impl MemberHandle {
                 }
                 Err(error) => Err(Error::of_peer(error)),
             },
-            Location::Owned(_) | Location::InProcess => self.execute_here(operation).await,
+            Location::Owned(_) | Location::InProcess => self.execute_when_loaded(operation).await,
         };
         // A read changes nothing, so the caller may retry it even if its outcome is unknown.
         match result {
@@ -123,7 +123,10 @@ impl MemberHandle {
     }
 
     /// Executes an operation at the node in this process. If the node is loading, first waits up to `LOADING_WAIT_MAX`.
-    async fn execute_here(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
+    async fn execute_when_loaded(
+        &self,
+        operation: &Operation<'_>,
+    ) -> Result<AnswerAndWrite, Error> {
         let mut waiting_since = None;
         loop {
             self.check_running()?;
@@ -137,7 +140,7 @@ impl MemberHandle {
         }
     }
 
-    async fn execute_now(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
+    async fn execute_now(&self, operation: &Operation<'_>) -> Result<AnswerAndWrite, Error> {
         let node = &self.node;
         if node.home().state().service == ServiceState::Halted {
             return Err(Error::Unavailable(node.halted().await));
@@ -145,7 +148,7 @@ impl MemberHandle {
         let execution = async {
             // Apply backpressure to writes that add data while the disk is behind.
             if operation.may_grow() {
-                node.home().disk_caught_up().await;
+                node.home().wait_for_disk().await;
             }
             // If the request fails because of an outage, the error gets the node's diagnosis in place of its generic
             // text.
@@ -153,7 +156,7 @@ impl MemberHandle {
                 diagnosis::explain(node.admin(), node.requests().execute(operation.clone()).await);
             self.writes.lock().record(&outcome);
             let written = outcome.last_write();
-            outcome.checked().map(|answer| (answer, written)).map_err(Error::of_failure)
+            outcome.into_checked_answer().map(|answer| (answer, written)).map_err(Error::of_failure)
         };
         let Location::Owned(shutdown) = &self.location else { return execution.await };
         shutdown.run_until_stopped(execution).await.unwrap_or_else(|| {
@@ -191,10 +194,10 @@ impl MemberHandle {
         let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
         let guard = self.node.enter();
         // A node that has met no peer yet (`Alone`), or is still connecting to some (`Linking`), cannot tell what it
-        // lacks. If it expects peers, it counts as behind unless it has data to serve. See also `began_empty`.
-        match guard.shard().unready(now) {
+        // lacks. If it expects peers, it counts as behind unless it has data to serve. See also `was_empty_at_start`.
+        match guard.shard().unready_reason(now) {
             Some(Unready::Behind) => true,
-            Some(Unready::Alone) if self.began_empty => expects_peers,
+            Some(Unready::Alone) if self.was_empty_at_start => expects_peers,
             Some(Unready::Alone | Unready::Linking) => {
                 expects_peers && guard.shard().store().keys_live() == 0
             }

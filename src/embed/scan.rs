@@ -14,7 +14,7 @@ use crate::protocol::store::Kind;
 use crate::server::requests::listing::{self, Page};
 
 /// How many values are read at once. In strong mode they share a round trip.
-const READS_AHEAD: usize = 16;
+const CONCURRENT_READS_MAX: usize = 16;
 
 /// How many attempts a read makes. It starts over if the key has another type than assumed.
 const READ_ATTEMPTS_MAX: usize = 8;
@@ -62,7 +62,8 @@ impl Scan {
         let client = self.client.clone();
         let reads = self.map(move |key| read_entry(client.clone(), key));
         Entries(Items::new(
-            futures_util::StreamExt::buffered(reads, READS_AHEAD).filter_map(Result::transpose),
+            futures_util::StreamExt::buffered(reads, CONCURRENT_READS_MAX)
+                .filter_map(Result::transpose),
         ))
     }
 }
@@ -121,7 +122,7 @@ async fn read_entry(client: Client, key: Result<Vec<u8>, Error>) -> Result<Optio
             return Err(Error::malformed());
         };
         match listing::kind_named(&name) {
-            Some(other) if other != kind => kind = other,
+            Some(actual_kind) if actual_kind != kind => kind = actual_kind,
             _ => return Ok(Value::of(kind, value).map(|value| Entry { key, value })),
         }
     }

@@ -19,7 +19,7 @@ pub(super) struct Guide(Mutex<State>);
 struct State {
     report: Option<Report>,
     /// The steps that have reached their end.
-    finished: Vec<Step>,
+    finished_steps: Vec<Step>,
     /// The ids of the latest run and of the latest prompt.
     last_run_id: u32,
     last_prompt_id: u32,
@@ -134,17 +134,19 @@ impl Guide {
         report.running = false;
         match failure {
             Some(why) => report.lines.push(Line::Failure(why)),
-            None if !state.finished.contains(&report.step) => state.finished.push(report.step),
+            None if !state.finished_steps.contains(&report.step) => {
+                state.finished_steps.push(report.step)
+            }
             None => {}
         }
     }
 
     /// Whether the page marks the step as done. `Reset` is never marked.
     pub(super) fn has_finished(&self, step: Step) -> bool {
-        step != Step::Reset && self.0.lock().finished.contains(&step)
+        step != Step::Reset && self.0.lock().finished_steps.contains(&step)
     }
 
-    pub(super) fn report(&self) -> Value {
+    pub(super) fn report_json(&self) -> Value {
         json!(self.0.lock().report)
     }
 }

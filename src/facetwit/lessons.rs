@@ -18,12 +18,12 @@ use super::{Error, store};
 /// How many profiles each peer of the partitioned cluster gets.
 const PROFILES_PER_PEER: usize = 2;
 /// How many profile names are tried to find those profiles.
-const CANDIDATE_NAMES: usize = 60;
+const CANDIDATE_NAME_COUNT: usize = 60;
 
 /// The raffle of the determinism step: the key of its set, the tickets, and how many are drawn.
 const DRAW_KEY: &str = "facetwit:draw";
 const TICKETS: [&str; 10] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
-const DRAWN: usize = 5;
+const DRAWN_COUNT: usize = 5;
 
 /// Compares the loss of a peer in a partitioned and in a replicated cluster.
 pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
@@ -73,10 +73,10 @@ async fn compare_layouts(
     for cluster in [partitioned, replicated] {
         let [first, ..] = three_peers(cluster)?;
         for (profile, _) in &profiles {
-            let written = || async {
+            let try_comment = || async {
                 store::comment(cluster, first.id, profile, "Visitor", "Hello").await.ok()
             };
-            script.wait_for("a comment", written).await?;
+            script.wait_for("a comment", try_comment).await?;
         }
     }
     script.add_line(Action(format!("Comment on {count} profiles, in both clusters.")));
@@ -105,13 +105,13 @@ async fn compare_layouts(
         },
     );
     script.add_line(Table([headings.to_vec()].into_iter().chain(rows).collect()));
-    let [left_if_split, left_if_copied] = [in_partitioned, in_replicated]
+    let [readable_if_split, readable_if_copied] = [in_partitioned, in_replicated]
         .map(|reads| reads.iter().filter(|is_read| **is_read).count());
-    if left_if_split == count || left_if_copied < count {
+    if readable_if_split == count || readable_if_copied < count {
         return Err(unexpected("The reads did not depend on the layout."));
     }
     let conclusion = format!(
-        "Split, each peer stores a third, and {left_if_split} of {count} profiles outlive C. Copied, each \
+        "Split, each peer stores a third, and {readable_if_split} of {count} profiles outlive C. Copied, each \
          peer stores everything, and all {count} do. Partitioning adds capacity; replication adds \
          fault tolerance. Large systems do both."
     );
@@ -125,8 +125,8 @@ async fn pick_profiles(cluster: &Cluster) -> Option<Vec<(String, String)>> {
     // Wait until the cluster has formed and no shard is moving.
     cluster.nodes().first()?.shards_status().await.filter(|status| status.at_rest)?;
     let (mut found, peers) = (Vec::<(String, String)>::new(), cluster.peers());
-    for profile in (1..=CANDIDATE_NAMES).map(|number| format!("user{number}")) {
-        let holders = store::holders(cluster, &profile).await.ok()?;
+    for profile in (1..=CANDIDATE_NAME_COUNT).map(|number| format!("user{number}")) {
+        let holders = store::comment_holders(cluster, &profile).await.ok()?;
         let holder = peers.iter().find(|peer| holders == [peer.id])?;
         if found.iter().filter(|(_, name)| *name == holder.name).count() < PROFILES_PER_PEER {
             found.push((profile, holder.name.clone()));
@@ -156,21 +156,21 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Strong).await?;
     let (peers, cluster) = (script.pick_three_peers()?, script.cluster());
     let question = format!(
-        "Three replicas run the same log entry: “remove {DRAWN} of the tickets 0 to 9 at random”. \
+        "Three replicas run the same log entry: “remove {DRAWN_COUNT} of the tickets 0 to 9 at random”. \
          Each rolls its own dice. Do they keep the same tickets?"
     );
     let prediction = script.predict(&question, &["Yes: the log is the same", "No"]).await?;
     script
         .announce("Run the entry in a model, in which each replica rolls its own dice.".to_owned())
         .await?;
-    let modelled = peers.each_ref().map(|peer| {
+    let kept_in_model = peers.each_ref().map(|peer| {
         let mut tickets = TICKETS;
         fastrand::shuffle(&mut tickets);
-        let left = sort_and_join(tickets.into_iter().skip(DRAWN));
-        script.add_line(Model(format!("{} keeps {left}.", peer.name)));
-        left
+        let kept = sort_and_join(tickets.into_iter().skip(DRAWN_COUNT));
+        script.add_line(Model(format!("{} keeps {kept}.", peer.name)));
+        kept
     });
-    if modelled.iter().all(|left| *left == modelled[0]) {
+    if kept_in_model.iter().all(|kept| *kept == kept_in_model[0]) {
         return Err(unexpected("By chance, all three drew the same tickets."));
     }
 
@@ -183,34 +183,35 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
     let (client, key) = (Client::at(cluster, peers[0].id)?, DRAW_KEY.into());
     client.delete(DRAW_KEY).await?;
     client.execute(&Operation::Sets(Sets::Add(key, TICKETS.map(Into::into).into()))).await?;
-    client.execute(&Operation::Sets(Sets::Pop(key, Some(DRAWN as u64)))).await?;
+    client.execute(&Operation::Sets(Sets::Pop(key, Some(DRAWN_COUNT as u64)))).await?;
     // Inspect each replica's own store, because linearizable reads would agree even if the replicas did not.
-    let applied = || async {
+    let kept_after_draw = || async {
         let inspections = cluster.inspect(DRAW_KEY.as_bytes(), None).await;
         // Returns the stamp of a peer's last write to the set and its remaining tickets, once it has applied a draw.
-        let draw_at = |peer: &Peer| {
+        let stamp_and_tickets = |peer: &Peer| {
             let (_, inspection) = inspections.iter().find(|(id, _)| *id == peer.id)?;
             let inspection = inspection.as_ref().ok()?;
             let tickets = inspection.preview.split(", ");
-            let is_drawn = tickets.clone().count() == TICKETS.len() - DRAWN;
+            let is_drawn = tickets.clone().count() == TICKETS.len() - DRAWN_COUNT;
             is_drawn
                 .then(|| (inspection.winner.as_ref().map(|it| it.stamp), sort_and_join(tickets)))
         };
-        let draws: Vec<_> = peers.iter().map(draw_at).collect::<Option<_>>()?;
+        let draws: Vec<_> = peers.iter().map(stamp_and_tickets).collect::<Option<_>>()?;
         // A replica that lags may still store the result of an earlier draw. So wait until all have the same stamp.
         let (first_stamp, _) = draws[0];
         let is_one_draw = draws.iter().all(|(stamp, _)| *stamp == first_stamp);
-        is_one_draw.then(|| draws.into_iter().map(|(_, left)| left).collect::<Vec<_>>())
+        is_one_draw.then(|| draws.into_iter().map(|(_, kept)| kept).collect::<Vec<_>>())
     };
-    let real = script.wait_for("every replica to apply the draw", applied).await?;
+    let kept_in_cluster =
+        script.wait_for("every replica to apply the draw", kept_after_draw).await?;
     let rows = peers
         .iter()
-        .zip(modelled)
-        .zip(&real)
+        .zip(kept_in_model)
+        .zip(&kept_in_cluster)
         .map(|((peer, model), real)| vec![peer.name.clone(), model, real.clone()]);
     let headings = ["Replica", "Model", "Real cluster"].map(str::to_owned);
     script.add_line(Table([headings.to_vec()].into_iter().chain(rows).collect()));
-    if real.iter().any(|left| *left != real[0]) {
+    if kept_in_cluster.iter().any(|kept| *kept != kept_in_cluster[0]) {
         return Err(unexpected("The real replicas differ."));
     }
     let conclusion = "In the model, one log gave different states: replicated operations must be \

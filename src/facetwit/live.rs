@@ -22,17 +22,17 @@ use serde_json::{Value, json};
 use super::{App, control, script, steps, store, text};
 
 /// The pause between two reads of a replica, and between two overviews.
-const INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A stream ends before the listener would close its connection. The browser then opens the next.
 const STREAM_TIME_MAX: Duration = Duration::from_secs(110);
 
 /// The tasks pause when this many events wait for a slow browser.
-const QUEUED_MAX: usize = 16;
+const QUEUED_EVENTS_MAX: usize = 16;
 
 /// Starts the stream for one profile. Dropping it ends the tasks that feed it.
-pub(super) fn watch(app: Arc<App>, profile: String) -> UnsyncBoxBody<Bytes, io::Error> {
-    let (events, receiver) = channel::bounded(QUEUED_MAX);
+pub(super) fn event_stream(app: Arc<App>, profile: String) -> UnsyncBoxBody<Bytes, io::Error> {
+    let (events, receiver) = channel::bounded(QUEUED_EVENTS_MAX);
     task::spawn(Arc::new(Viewer { app, profile, events, links: Mutex::default() }).run());
     StreamBody::new(receiver.map(|event| Ok(Frame::data(event)))).boxed_unsync()
 }
@@ -68,7 +68,7 @@ impl Viewer {
                     task::spawn(Arc::clone(&self).poll_replica(peer.id));
                 }
             }
-            task::sleep(INTERVAL).await;
+            task::sleep(POLL_INTERVAL).await;
         }
         self.events.close();
     }
@@ -81,27 +81,27 @@ impl Viewer {
             let ms = started.elapsed().as_secs_f64() * 1e3;
             let mut event = match read {
                 Ok(profile) => json!(profile),
-                Err(error) => json!({ "refusal": script::explain(&error) }),
+                Err(error) => json!({ "refusal": script::error_sentence(&error) }),
             };
             (event["peer"], event["ms"]) = (json!(peer.to_string()), json!(ms));
             self.send("read", event).await;
-            task::sleep(INTERVAL).await;
+            task::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Keeps sending the stamps of the replicas' comments, by comment id: the Lamport counter as a `sequences` event,
-    /// and the whole stamp as a `stamps` event.
+    /// Keeps sending the stamps of the replicas' comments, by comment id: the Lamport counter as a `counters` event,
+    /// and the whole stamp as a `comment_stamps` event.
     async fn poll_stamps(self: Arc<Self>) {
         while !self.events.is_closed() {
-            let stamps = store::stamps(&self.app.cluster, &self.profile).await;
+            let stamps = store::comment_stamps(&self.app.cluster, &self.profile).await;
             // The counters are strings, because a hybrid clock's value does not fit a JavaScript number.
-            let sequences =
+            let counters =
                 stamps.iter().map(|(id, version)| (id, version.stamp.lamport.0.to_string()));
             let texts = stamps.iter().map(|(id, version)| (id, version.to_string()));
-            let (sequences, texts) = (BTreeMap::from_iter(sequences), BTreeMap::from_iter(texts));
-            self.send("sequences", json!(sequences)).await;
+            let (counters, texts) = (BTreeMap::from_iter(counters), BTreeMap::from_iter(texts));
+            self.send("sequences", json!(counters)).await;
             self.send("stamps", json!(texts)).await;
-            task::sleep(INTERVAL).await;
+            task::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -109,7 +109,7 @@ impl Viewer {
         while !self.events.is_closed() {
             let links = self.app.cluster.links().await;
             *self.links.lock() = links;
-            task::sleep(INTERVAL).await;
+            task::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -146,6 +146,6 @@ pub(super) fn overview(App { cluster, page_config, guide, .. }: &App, links: &[L
         json!(links.iter().map(|it| it.fault.latency.as_millis()).max().unwrap_or(0));
     overview["peers"] = peers.collect();
     overview["steps"] = steps::ALL.into_iter().map(step).collect();
-    overview["run"] = guide.report();
+    overview["run"] = guide.report_json();
     overview
 }

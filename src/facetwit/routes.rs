@@ -103,7 +103,7 @@ enum Command {
 
 pub(crate) async fn respond(app: Arc<App>, request: Request<Incoming>) -> Response {
     route(app, request).await.unwrap_or_else(|error| {
-        let text = script::explain(&error);
+        let text = script::error_sentence(&error);
         let status = match error {
             Error::Absent(without) => {
                 let body = json!({ "ok": false, "text": text, "without": without });
@@ -125,16 +125,17 @@ async fn route(app: Arc<App>, request: Request<Incoming>) -> Result<Response, Er
     let found = match (&head.method, path.as_slice()) {
         (&Method::POST, ["command"]) => {
             let (body, _permit) =
-                timeout(BODY_TIME_MAX, receive(&app, body)).await.map_err(|_| {
+                timeout(BODY_TIME_MAX, read_body(&app, body)).await.map_err(|_| {
                     Error::Unavailable("The upload took too long. Try a smaller picture.".into())
                 })??;
             Some(message(StatusCode::OK, &execute(&app, &body).await?))
         }
-        (&Method::GET, ["events", profile]) => {
-            Some(http::typed("text/event-stream", Either::Right(live::watch(app, unhex(profile)?))))
-        }
+        (&Method::GET, ["events", profile]) => Some(http::typed(
+            "text/event-stream",
+            Either::Right(live::event_stream(app, decode_profile_name(profile)?)),
+        )),
         (&Method::GET, ["picture", peer, profile, hash]) => {
-            download(&app, peer_id(peer)?, &unhex(profile)?, hash).await?
+            download(&app, parse_peer_id(peer)?, &decode_profile_name(profile)?, hash).await?
         }
         (&Method::GET, [file]) => http::file(ASSETS, file),
         _ => None,
@@ -144,7 +145,7 @@ async fn route(app: Arc<App>, request: Request<Incoming>) -> Result<Response, Er
 
 /// Reads a body. If it is longer than `COMMAND_BYTES_MAX`, or its length is unknown, it first waits for an upload
 /// permit. That bounds the memory that pictures take.
-async fn receive(app: &App, body: Incoming) -> Result<(Bytes, Option<Permit>), Error> {
+async fn read_body(app: &App, body: Incoming) -> Result<(Bytes, Option<Permit>), Error> {
     let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= COMMAND_BYTES_MAX as u64);
     let permit = if is_small { None } else { Some(app.uploads.acquire().await) };
     match Limited::new(body, COMMAND_BYTES_MAX + picture::BYTES_MAX).collect().await {
@@ -179,12 +180,12 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
     };
     match command {
         Command::Post { peer, profile, note } => {
-            return store::post(cluster, peer_id(&peer)?, &profile, &note, picture)
+            return store::post(cluster, parse_peer_id(&peer)?, &profile, &note, picture)
                 .await
                 .map(describe_write);
         }
         Command::Comment { peer, profile, author, text } => {
-            let peer = peer_id(&peer)?;
+            let peer = parse_peer_id(&peer)?;
             return store::comment(cluster, peer, &profile, &author, &text)
                 .await
                 .map(describe_write);
@@ -197,9 +198,11 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
             control::switch(cluster, mode, without.unwrap_or_default()).await?;
         }
         Command::Delay { ms } => control::set_delay(cluster, Duration::from_millis(ms)).await?,
-        Command::Cut { peer, cut } => control::set_cut_off(cluster, peer_id(&peer)?, cut).await?,
-        Command::Stop { peer } => cluster.stop(peer_id(&peer)?)?,
-        Command::Start { peer } => cluster.start(peer_id(&peer)?)?,
+        Command::Cut { peer, cut } => {
+            control::set_cut_off(cluster, parse_peer_id(&peer)?, cut).await?
+        }
+        Command::Stop { peer } => cluster.stop(parse_peer_id(&peer)?)?,
+        Command::Start { peer } => cluster.start(parse_peer_id(&peer)?)?,
     }
     Ok("Done.".into())
 }
@@ -233,11 +236,11 @@ async fn download(
     Ok(Some(response))
 }
 
-fn peer_id(text: &str) -> Result<NodeId, Error> {
+fn parse_peer_id(text: &str) -> Result<NodeId, Error> {
     text.parse().map_err(|_| Error::Invalid("Choose a replica.".into()))
 }
 
-fn unhex(text: &str) -> Result<String, Error> {
+fn decode_profile_name(text: &str) -> Result<String, Error> {
     let name = HEXLOWER.decode(text.as_bytes()).ok().and_then(|it| String::from_utf8(it).ok());
     name.ok_or_else(|| Error::Invalid("The profile name must be UTF-8 in hexadecimal.".into()))
 }

@@ -29,7 +29,7 @@ pub(super) struct Script {
     step: Step,
     pub(super) profile: String,
     /// Identifies this run. It increases with every run of any step.
-    pub(super) id: u32,
+    pub(super) run_id: u32,
     /// Whether it stops at its prompts.
     is_paced: bool,
     /// The permit to change the cluster. It is released at a prompt, so that the page's controls work meanwhile.
@@ -41,10 +41,10 @@ pub(super) struct Script {
 pub(super) struct Prediction(Option<usize>);
 
 /// A comment that a replica has acknowledged.
-pub(super) struct Written {
+pub(super) struct AckedComment {
     pub(super) text: String,
     pub(super) stamp: Stamp,
-    pub(super) took: Duration,
+    pub(super) latency: Duration,
 }
 
 /// Starts a step in the background. It replaces any step that is waiting at a prompt.
@@ -56,13 +56,13 @@ pub(super) fn start(
     permit: Permit,
 ) -> Result<(), Error> {
     text::check_name("profile name", &profile).map_err(Error::Invalid)?;
-    let (id, permit) = (app.guide.begin(step), Mutex::new(Some(permit)));
-    let script = Script { app: Arc::clone(app), step, profile, id, is_paced, permit };
+    let (run_id, permit) = (app.guide.begin(step), Mutex::new(Some(permit)));
+    let script = Script { app: Arc::clone(app), step, profile, run_id, is_paced, permit };
     task::spawn(async move {
         let result = Box::pin(steps::run(&script, step)).await;
         // Release the permit first, so that a viewer who sees the end can start the next step.
         script.permit.lock().take();
-        script.app.guide.finish(id, result.err().as_ref().map(explain));
+        script.app.guide.finish(run_id, result.err().as_ref().map(error_sentence));
     });
     Ok(())
 }
@@ -73,7 +73,7 @@ impl Script {
     }
 
     pub(super) fn add_line(&self, line: Line) {
-        self.app.guide.add_line(self.id, line);
+        self.app.guide.add_line(self.run_id, line);
     }
 
     /// Asks what will happen, and waits for the answer.
@@ -114,7 +114,7 @@ impl Script {
         }
         self.permit.lock().take();
         let choices = choices.iter().map(|it| (*it).to_owned()).collect();
-        let reply = self.app.guide.show_prompt(self.id, text.to_owned(), choices).recv().await;
+        let reply = self.app.guide.show_prompt(self.run_id, text.to_owned(), choices).recv().await;
         let (choice, permit) =
             reply.map_err(|_| Error::Unavailable("The step was left.".into()))?;
         *self.permit.lock() = Some(permit);
@@ -139,24 +139,24 @@ impl Script {
         self.remove_faults().await?;
         let nodes = self.cluster().nodes();
         // Each node in this process must have the same data as all the other reachable peers.
-        let agree = || async {
+        let check_agreement = || async {
             for node in nodes {
                 let agreement = node.agreement(Instant::now() + Duration::from_secs(1)).await;
-                let up = self.reachable_peers().len();
+                let reachable_count = self.reachable_peers().len();
                 let agrees_with_all =
-                    || agreement.is_unanimous() && agreement.theirs.len() + 1 >= up;
-                if up > 1 && !agrees_with_all() {
+                    || agreement.is_unanimous() && agreement.theirs.len() + 1 >= reachable_count;
+                if reachable_count > 1 && !agrees_with_all() {
                     return None;
                 }
             }
             Some(())
         };
-        self.wait_for("the replicas to reconnect", agree).await?;
-        self.switch(mode).await
+        self.wait_for("the replicas to reconnect", check_agreement).await?;
+        self.switch_mode(mode).await
     }
 
     /// Switches the mode, and waits until every replica in this process serves in it.
-    pub(super) async fn switch(&self, mode: Mode) -> Result<(), Error> {
+    pub(super) async fn switch_mode(&self, mode: Mode) -> Result<(), Error> {
         control::switch(self.cluster(), mode, Vec::new()).await?;
         // If the whole cluster runs in this process (`is_local`), every node is a voter. In strong mode, also wait
         // until each follows the log.
@@ -166,9 +166,9 @@ impl Script {
                 && (mode == Mode::Eventual || !self.cluster().is_local() || status.following)
         };
         let nodes = self.cluster().nodes();
-        let switched =
+        let check_switched =
             || async { nodes.iter().all(|it| is_ready(it.status().strong)).then_some(()) };
-        self.wait_for("the mode switch", switched).await
+        self.wait_for("the mode switch", check_switched).await
     }
 
     pub(super) fn reachable_peers(&self) -> Vec<Peer> {
@@ -189,40 +189,52 @@ impl Script {
     }
 
     /// Returns the strong-mode status of a replica in this process.
-    pub(super) fn status(&self, peer: &Peer) -> Result<StrongStatus, Error> {
+    pub(super) fn strong_status(&self, peer: &Peer) -> Result<StrongStatus, Error> {
         let node = control::local_node(self.cluster(), peer.id).ok_or(PeerError::Unreachable)?;
         Ok(node.status().strong)
     }
 
     /// Writes a comment and reports it. The steps about conflicts show its Lamport counter, and the others its latency.
-    pub(super) async fn comment(&self, peer: &Peer, text: &str) -> Result<Written, Error> {
+    pub(super) async fn write_comment(
+        &self,
+        peer: &Peer,
+        text: &str,
+    ) -> Result<AckedComment, Error> {
         let started = Instant::now();
         let stamp = store::comment(self.cluster(), peer.id, &self.profile, "Visitor", text).await?;
-        let took = started.elapsed();
+        let latency = started.elapsed();
         let detail = match self.step {
             Step::Concurrent | Step::Heal => format!("as Lamport\u{a0}{}", stamp.lamport.0),
-            _ => format!("in {}", format_duration(took)),
+            _ => format!("in {}", format_duration(latency)),
         };
         self.add_line(Line::Observation(format!("{} accepts “{text}” {detail}.", peer.name)));
-        Ok(Written { text: text.to_owned(), stamp, took })
+        Ok(AckedComment { text: text.to_owned(), stamp, latency })
     }
 
     /// Reads the profile's comment at a replica.
-    pub(super) async fn read(&self, peer: &Peer) -> Result<Option<store::Comment>, Error> {
+    pub(super) async fn read_comment(&self, peer: &Peer) -> Result<Option<store::Comment>, Error> {
         Ok(store::read(self.cluster(), peer.id, &self.profile).await?.comment)
     }
 
     /// Reads at a replica until it answers, reports the answer, and returns whether that is `written`.
-    pub(super) async fn read_matches(&self, peer: &Peer, written: &Written) -> Result<bool, Error> {
+    pub(super) async fn read_matches(
+        &self,
+        peer: &Peer,
+        written: &AckedComment,
+    ) -> Result<bool, Error> {
         let what = format!("an answer from {}", peer.name);
-        let read = self.wait_for(&what, || async { self.read(peer).await.ok() }).await?;
-        let shown = quote(read.as_ref());
+        let read = self.wait_for(&what, || async { self.read_comment(peer).await.ok() }).await?;
+        let shown = quote_comment(read.as_ref());
         self.add_line(Line::Observation(format!("A read at {} returns {shown}.", peer.name)));
         Ok(read.is_some_and(|comment| comment.text == written.text))
     }
 
     /// Fails the step if a replica answers with anything but `written`.
-    pub(super) async fn require_read(&self, peer: &Peer, written: &Written) -> Result<(), Error> {
+    pub(super) async fn require_read(
+        &self,
+        peer: &Peer,
+        written: &AckedComment,
+    ) -> Result<(), Error> {
         if self.read_matches(peer, written).await? {
             Ok(())
         } else {
@@ -255,7 +267,7 @@ impl Script {
 }
 
 /// Formats an error as one short sentence for the page.
-pub(super) fn explain(error: &Error) -> String {
+pub(super) fn error_sentence(error: &Error) -> String {
     match error {
         // Keep the store's text up to the first semicolon. The rest is advice for operators.
         Error::Store(error) => {
@@ -266,7 +278,7 @@ pub(super) fn explain(error: &Error) -> String {
     }
 }
 
-pub(super) fn quote(comment: Option<&store::Comment>) -> String {
+pub(super) fn quote_comment(comment: Option<&store::Comment>) -> String {
     comment.map_or("no comment".to_owned(), |comment| format!("“{}”", comment.text))
 }
 

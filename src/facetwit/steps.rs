@@ -14,7 +14,7 @@ use quorumor::server::{Peer, PeerError, Presence};
 use serde::{Deserialize, Serialize};
 
 use super::guide::Line::{Action, Conclusion, Manual, Observation};
-use super::script::{Script, explain, format_duration, format_elapsed, quote};
+use super::script::{Script, error_sentence, format_duration, format_elapsed, quote_comment};
 use super::{Error, control, lessons, store};
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub(super) const ALL: [(Step, &str); 11] = [
 const SLOW_DELAY: Duration = Duration::from_secs(1);
 
 /// The one-way delay at which the two modes are timed.
-const STRONG_DELAY: Duration = Duration::from_millis(100);
+const MODE_TIMING_DELAY: Duration = Duration::from_millis(100);
 
 /// How many comments a stopped replica misses.
 const MISSED_COMMENTS: usize = 3;
@@ -129,18 +129,19 @@ async fn stale_read(script: &Script) -> Result<(), Error> {
     script
         .announce(format!("Comment at {} and read at {}. Watch the push travel.", a.name, b.name))
         .await?;
-    let text = format!("Breaking news no. {}", script.id);
-    let issued = Instant::now();
-    let written = script.comment(&a, &text).await?;
+    let text = format!("Breaking news no. {}", script.run_id);
+    let written_at = Instant::now();
+    let written = script.write_comment(&a, &text).await?;
     if script.read_matches(&b, &written).await? {
         return Err(unexpected("The comment arrived before the read, so the read was not stale."));
     }
-    let arrived = || async { script.read(&b).await.ok()?.filter(|comment| comment.text == text) };
-    script.wait_for("the comment to arrive", arrived).await?;
+    let check_arrived =
+        || async { script.read_comment(&b).await.ok()?.filter(|comment| comment.text == text) };
+    script.wait_for("the comment to arrive", check_arrived).await?;
     script.add_line(Observation(format!(
         "{} has it {} after the write.",
         b.name,
-        format_elapsed(issued)
+        format_elapsed(written_at)
     )));
     let conclusion = format!(
         "That read was stale: {} replied to the writer before {} had the comment.",
@@ -161,7 +162,7 @@ async fn write_across_cut(script: &Script) -> Result<(), Error> {
     script.announce(format!("Cut {} off from the others.", c.name)).await?;
     control::set_cut_off(script.cluster(), c.id, true).await?;
     if !script.cluster().is_local() {
-        script.comment(&c, "Hello from behind the cut").await?;
+        script.write_comment(&c, "Hello from behind the cut").await?;
         script.add_line(Manual(
             "This page cannot reach the other side now. Comment on another laptop, compare the two \
              sequence numbers, then run Healing."
@@ -170,10 +171,10 @@ async fn write_across_cut(script: &Script) -> Result<(), Error> {
         return Ok(());
     }
     script.announce(format!("Comment twice at {}.", a.name)).await?;
-    script.comment(&a, "Nice picture!").await?;
-    let majority = script.comment(&a, "Where was it taken?").await?;
+    script.write_comment(&a, "Nice picture!").await?;
+    let majority = script.write_comment(&a, "Where was it taken?").await?;
     script.announce(format!("Comment at {}, behind the cut.", c.name)).await?;
-    let minority = script.comment(&c, "I wrote last. Will I win?").await?;
+    let minority = script.write_comment(&c, "I wrote last. Will I win?").await?;
     script.require_read(&a, &majority).await?;
     script.require_read(&c, &minority).await?;
     let conclusion = format!(
@@ -199,10 +200,10 @@ async fn heal_cut(script: &Script) -> Result<(), Error> {
     let prediction = script.predict("Which comment remains after healing?", &choices).await?;
     script.announce("Heal all links. Watch the gaps in the version vectors.".to_owned()).await?;
     // Collect the stamps before healing, while a replica still holds the comment that will lose.
-    let mut stamps = store::stamps(cluster, &script.profile).await;
+    let mut stamps = store::comment_stamps(cluster, &script.profile).await;
     let started = Instant::now();
     script.remove_faults().await?;
-    let agreed = || async {
+    let check_agreement = || async {
         let mut profiles = Vec::new();
         for peer in script.reachable_peers() {
             profiles.push(store::read(cluster, peer.id, &script.profile).await.ok()?);
@@ -210,30 +211,32 @@ async fn heal_cut(script: &Script) -> Result<(), Error> {
         let (count, last) = (profiles.len(), profiles.pop()?);
         (count > 1 && profiles.iter().all(|it| *it == last)).then_some((count, last.comment))
     };
-    let (count, comment) = script.wait_for("the replicas to agree", agreed).await?;
-    let (shown, took) = (quote(comment.as_ref()), format_elapsed(started));
+    let (count, comment) = script.wait_for("the replicas to agree", check_agreement).await?;
+    let (shown, took) = (quote_comment(comment.as_ref()), format_elapsed(started));
     script.add_line(Observation(format!("After {took}, all {count} replicas show {shown}.")));
 
-    stamps.extend(store::stamps(cluster, &script.profile).await);
-    let winner = comment.and_then(|comment| stamps.remove(&comment.id));
-    let mut observed = None;
-    let reason = match (winner, stamps.into_values().max_by_key(|it| it.stamp)) {
+    stamps.extend(store::comment_stamps(cluster, &script.profile).await);
+    let surviving_write = comment.and_then(|comment| stamps.remove(&comment.id));
+    let mut observed_choice = None;
+    let reason = match (surviving_write, stamps.into_values().max_by_key(|it| it.stamp)) {
         // Odd epochs are strong. Comments from a strong epoch, or from two different epochs, did not compete.
-        (Some(won), Some(lost))
-            if won.stamp.epoch != lost.stamp.epoch || won.stamp.epoch.0 % 2 == 1 =>
+        (Some(winner), Some(loser))
+            if winner.stamp.epoch != loser.stamp.epoch || winner.stamp.epoch.0 % 2 == 1 =>
         {
             "The replica that was cut off received the writes that it had missed.".to_owned()
         }
-        (Some(won), Some(lost)) if won.stamp.lamport == lost.stamp.lamport => {
-            format!("{won} replaced {lost}: the writer's id broke the tie.")
+        (Some(winner), Some(loser)) if winner.stamp.lamport == loser.stamp.lamport => {
+            format!("{winner} replaced {loser}: the writer's id broke the tie.")
         }
-        (Some(won), Some(lost)) => {
-            observed = Some(1);
-            format!("{won} replaced {lost}: the higher number wins, whichever was written later.")
+        (Some(winner), Some(loser)) => {
+            observed_choice = Some(1);
+            format!(
+                "{winner} replaced {loser}: the higher number wins, whichever was written later."
+            )
         }
         _ => "No competing comment was seen from here.".to_owned(),
     };
-    script.conclude(prediction, observed, &format!("The replicas converged. {reason}"));
+    script.conclude(prediction, observed_choice, &format!("The replicas converged. {reason}"));
     Ok(())
 }
 
@@ -246,52 +249,53 @@ async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
     script
         .announce(format!(
             "Delay the links by {}, and comment in eventual mode.",
-            format_duration(STRONG_DELAY)
+            format_duration(MODE_TIMING_DELAY)
         ))
         .await?;
-    control::set_delay(cluster, STRONG_DELAY).await?;
-    let eventual = script.comment(&c, "Written in eventual mode").await?;
+    control::set_delay(cluster, MODE_TIMING_DELAY).await?;
+    let eventual = script.write_comment(&c, "Written in eventual mode").await?;
     script.announce("Switch to strong mode, comment again, and read elsewhere.".to_owned()).await?;
-    script.switch(Mode::Strong).await?;
-    let strong = script.comment(&c, "Written in strong mode").await?;
+    script.switch_mode(Mode::Strong).await?;
+    let strong = script.write_comment(&c, "Written in strong mode").await?;
     script.require_read(&a, &strong).await?;
 
     // Avoid cutting off the primary, whose loss a later step shows. On a LAN there is no choice: `c` must be this
     // laptop, because this process cannot read from any other behind a cut.
-    let is_primary = script.status(&c)?.primary == Some(c.id.to_string());
-    let c = if is_primary && cluster.is_local() { b } else { c };
+    let is_primary = script.strong_status(&c)?.primary == Some(c.id.to_string());
+    let cut_peer = if is_primary && cluster.is_local() { b } else { c };
     script
-        .announce(format!("Cut {} off, wait until it notices, and comment there.", c.name))
+        .announce(format!("Cut {} off, wait until it notices, and comment there.", cut_peer.name))
         .await?;
-    control::set_cut_off(cluster, c.id, true).await?;
-    let noticed = || async { (!script.status(&c).ok()?.reaches_voters).then_some(()) };
-    script.wait_for("the failure detector", noticed).await?;
+    control::set_cut_off(cluster, cut_peer.id, true).await?;
+    let check_noticed =
+        || async { (!script.strong_status(&cut_peer).ok()?.reaches_voters).then_some(()) };
+    script.wait_for("the failure detector", check_noticed).await?;
     let started = Instant::now();
-    let refusal = match script.comment(&c, "Anybody there?").await {
+    let refusal = match script.write_comment(&cut_peer, "Anybody there?").await {
         Err(
             error @ Error::Store(
                 quorumor::Error::Unavailable(_) | quorumor::Error::OutcomeUnknown(_),
             ),
-        ) => explain(&error),
+        ) => error_sentence(&error),
         Err(error) => return Err(error),
         Ok(_) => return Err(unexpected("The replica behind the cut accepted a comment.")),
     };
     script.add_line(Observation(format!(
         "{} refuses after {}: {refusal}",
-        c.name,
+        cut_peer.name,
         format_elapsed(started)
     )));
-    let missed = if cluster.is_local() {
-        Some(script.comment(&a, "The majority goes on").await?)
+    let missed_comment = if cluster.is_local() {
+        Some(script.write_comment(&a, "The majority goes on").await?)
     } else {
         None
     };
-    script.announce(format!("Reconnect {}, and read there.", c.name)).await?;
-    control::set_cut_off(cluster, c.id, false).await?;
-    match missed {
-        Some(missed) => script.require_read(&c, &missed).await?,
+    script.announce(format!("Reconnect {}, and read there.", cut_peer.name)).await?;
+    control::set_cut_off(cluster, cut_peer.id, false).await?;
+    match missed_comment {
+        Some(missed) => script.require_read(&cut_peer, &missed).await?,
         // Another laptop may have commented meanwhile, so report the read without requiring a value.
-        None => drop(script.read_matches(&c, &strong).await?),
+        None => drop(script.read_matches(&cut_peer, &strong).await?),
     }
     script.conclude(
         prediction,
@@ -299,9 +303,9 @@ async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
         &format!(
             "No read was stale: {} refused until it had the newest comment. The price is time: a \
          comment took {} in strong mode and {} in eventual mode.",
-            c.name,
-            format_duration(strong.took),
-            format_duration(eventual.took)
+            cut_peer.name,
+            format_duration(strong.latency),
+            format_duration(eventual.latency)
         ),
     );
     Ok(())
@@ -318,13 +322,14 @@ async fn trace_log_entry(script: &Script) -> Result<(), Error> {
     script
         .announce(format!("Comment at {}. Follow proposal, vote and decision.", primary.name))
         .await?;
-    let written = script.comment(&primary, &format!("Log entry of run {}", script.id)).await?;
-    let round_trips = (written.took.as_secs_f64() / (2.0 * SLOW_DELAY.as_secs_f64())).round();
+    let written =
+        script.write_comment(&primary, &format!("Log entry of run {}", script.run_id)).await?;
+    let round_trips = (written.latency.as_secs_f64() / (2.0 * SLOW_DELAY.as_secs_f64())).round();
     let nodes = script.cluster().nodes();
-    let applied = || nodes.iter().filter_map(|node| node.status().strong.applied);
-    let slot = applied().max().unwrap_or(0);
-    let everywhere = || async { applied().all(|it| it >= slot).then_some(()) };
-    script.wait_for("the backups", everywhere).await?;
+    let applied_slots = || nodes.iter().filter_map(|node| node.status().strong.applied);
+    let slot = applied_slots().max().unwrap_or(0);
+    let check_all_applied = || async { applied_slots().all(|it| it >= slot).then_some(()) };
+    script.wait_for("the backups", check_all_applied).await?;
     let conclusion = format!(
         "Round trips until the reply: {round_trips}. The primary proposes the comment for a slot, a \
          majority's votes commit it, and the decision lets the backups apply it. Replay it with ◀."
@@ -336,30 +341,30 @@ async fn trace_log_entry(script: &Script) -> Result<(), Error> {
 
 /// Stops the primary, and shows that the other two replicas keep its comment and go on serving.
 async fn lose_primary(script: &Script) -> Result<(), Error> {
-    let [old, b, c] = prepare_strong(script).await?;
-    let before = script.comment(&old, "Before the failure").await?;
+    let [old_primary, b, c] = prepare_strong(script).await?;
+    let before = script.write_comment(&old_primary, "Before the failure").await?;
     let choices =
         ["It is lost", "It is there, and new comments work", "It is there, but nobody can comment"];
     let prediction =
         script.predict("The primary fails. What happens to that comment?", &choices).await?;
-    stop(script, &old, "the primary").await?;
+    announce_and_stop(script, &old_primary, "the primary").await?;
     script.require_read(&b, &before).await?;
     script
         .announce(format!("Comment at {}, and wait until the log names a new primary.", b.name))
         .await?;
-    let after = script.comment(&b, "After the failure").await?;
+    let after = script.write_comment(&b, "After the failure").await?;
     script.require_read(&c, &after).await?;
     // The backups take over proposing at once, but the log names a new primary only after a few dozen slots.
     let successor = || async {
-        let id = script.status(&b).ok()?.primary?;
+        let id = script.strong_status(&b).ok()?.primary?;
         [&b, &c].into_iter().find(|peer| peer.id.to_string() == id)
     };
-    let new = script.wait_for("a new primary", successor).await?;
+    let new_primary = script.wait_for("a new primary", successor).await?;
     script.conclude(prediction, Some(1), &format!(
         "The majority kept serving and lost no acknowledged comment. {} took over from {}. The empty \
          slots in the log are that handover.",
-        new.name,
-        old.name
+        new_primary.name,
+        old_primary.name
     ));
     Ok(())
 }
@@ -367,30 +372,31 @@ async fn lose_primary(script: &Script) -> Result<(), Error> {
 /// Stops a backup, and shows that on its return it applies every log slot that it missed.
 async fn catch_up(script: &Script) -> Result<(), Error> {
     let [primary, _, backup] = prepare_strong(script).await?;
-    let applied = |peer| script.status(peer).map(|status| status.applied.unwrap_or(0));
+    let applied_slot = |peer| script.strong_status(peer).map(|status| status.applied.unwrap_or(0));
     let question =
         format!("A backup misses {MISSED_COMMENTS} comments, then returns. What does it get?");
     let choices =
         ["Only the last comment", "Nothing until the next write", "Every log slot that it missed"];
     let prediction = script.predict(&question, &choices).await?;
-    stop(script, &backup, "a backup").await?;
+    announce_and_stop(script, &backup, "a backup").await?;
     script.announce(format!("Write {MISSED_COMMENTS} comments at {}.", primary.name)).await?;
     for number in 1..MISSED_COMMENTS {
-        script.comment(&primary, &format!("Comment {number} of {MISSED_COMMENTS}")).await?;
+        script.write_comment(&primary, &format!("Comment {number} of {MISSED_COMMENTS}")).await?;
     }
     let last = script
-        .comment(&primary, &format!("Comment {MISSED_COMMENTS} of {MISSED_COMMENTS}"))
+        .write_comment(&primary, &format!("Comment {MISSED_COMMENTS} of {MISSED_COMMENTS}"))
         .await?;
-    let (from, to) = (applied(&backup)?, applied(&primary)?);
+    let (backup_slot, primary_slot) = (applied_slot(&backup)?, applied_slot(&primary)?);
     script.add_line(Observation(format!(
-        "{} has applied the log up to slot {to}, {} up to slot {from}.",
+        "{} has applied the log up to slot {primary_slot}, {} up to slot {backup_slot}.",
         primary.name, backup.name
     )));
     script.announce(format!("Start {} again. Watch its log.", backup.name)).await?;
     script.cluster().start(backup.id)?;
     let started = Instant::now();
-    let caught_up = || async { applied(&backup).ok().filter(|slot| *slot >= to) };
-    let slot = script.wait_for("the backup to catch up", caught_up).await?;
+    let check_caught_up =
+        || async { applied_slot(&backup).ok().filter(|slot| *slot >= primary_slot) };
+    let slot = script.wait_for("the backup to catch up", check_caught_up).await?;
     script.add_line(Observation(format!(
         "{} is at slot {slot} after {}.",
         backup.name,
@@ -403,7 +409,7 @@ async fn catch_up(script: &Script) -> Result<(), Error> {
         &format!(
             "{} caught up on the {} log slots that it had missed, and serves the latest comment.",
             backup.name,
-            to.saturating_sub(from)
+            primary_slot.saturating_sub(backup_slot)
         ),
     );
     Ok(())
@@ -418,9 +424,9 @@ async fn alternate_failures(script: &Script) -> Result<(), Error> {
         a.name, b.name
     );
     let prediction = script.predict(&question, &["Yes", "No"]).await?;
-    stop(script, &a, "the first failure").await?;
+    announce_and_stop(script, &a, "the first failure").await?;
     for (away, writer, text) in [(&a, &b, "Flip"), (&b, &a, "Flop")] {
-        let written = script.comment(writer, text).await?;
+        let written = script.write_comment(writer, text).await?;
         script
             .announce(format!("Stop {0}, then start {1} and read there.", writer.name, away.name))
             .await?;
@@ -445,10 +451,13 @@ async fn reset(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let node = script.cluster().nodes().first().ok_or(PeerError::Unreachable)?;
     store::reset(script.cluster(), node.id(), &script.profile).await?;
-    let away = script.cluster().peers().iter().filter(|it| it.presence != Presence::Up).count();
-    script.add_line(Conclusion(match away {
+    let unreachable_count =
+        script.cluster().peers().iter().filter(|it| it.presence != Presence::Up).count();
+    script.add_line(Conclusion(match unreachable_count {
         0 => "The profile has its first post again, and no comment.".to_owned(),
-        _ => format!("The profile is reset. Replicas that are still unreachable: {away}."),
+        _ => format!(
+            "The profile is reset. Replicas that are still unreachable: {unreachable_count}."
+        ),
     }));
     Ok(())
 }
@@ -459,8 +468,8 @@ async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
     let mut peers = script.pick_three_peers()?;
     // A read brings the replica up to date, so that it knows the current primary.
     let known_primary = || async {
-        script.read(&peers[0]).await.ok()?;
-        script.status(&peers[0]).ok()?.primary
+        script.read_comment(&peers[0]).await.ok()?;
+        script.strong_status(&peers[0]).ok()?.primary
     };
     let primary = script.wait_for("a primary", known_primary).await?;
     peers.sort_by_key(|peer| peer.id.to_string() != primary);
@@ -468,7 +477,7 @@ async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
 }
 
 /// Announces and stops a peer. `role` describes it to the class.
-async fn stop(script: &Script, peer: &Peer, role: &str) -> Result<(), Error> {
+async fn announce_and_stop(script: &Script, peer: &Peer, role: &str) -> Result<(), Error> {
     script.announce(format!("Stop {}, {role}.", peer.name)).await?;
     Ok(script.cluster().stop(peer.id)?)
 }

@@ -37,7 +37,7 @@ pub(crate) struct Post {
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Comment {
-    /// A random id. It must be first in the JSON, because `stamps` reads it from the start of the value.
+    /// A random id. It must be first in the JSON, because `comment_stamps` reads it from the start of the value.
     pub(crate) id: u32,
     pub(crate) author: String,
     pub(crate) text: String,
@@ -62,7 +62,7 @@ pub(crate) async fn post(
     picture::check(picture)?;
     let hash = HEXLOWER.encode(digest(&SHA256, picture).as_ref());
     let line = to_json(&Post { note: note.to_owned(), picture: hash });
-    set(cluster, replica, &key("post", profile)?, &[&line, picture].join(&b'\n')).await
+    set(cluster, replica, &profile_key("post", profile)?, &[&line, picture].join(&b'\n')).await
 }
 
 /// Replaces the most recent comment.
@@ -76,14 +76,14 @@ pub(crate) async fn comment(
     text::check_name("name", author).map_err(Error::Invalid)?;
     text::check_message("comment", text).map_err(Error::Invalid)?;
     let comment = Comment { id: fastrand::u32(..), author: author.into(), text: text.into() };
-    set(cluster, replica, &key("comment", profile)?, &to_json(&comment)).await
+    set(cluster, replica, &profile_key("comment", profile)?, &to_json(&comment)).await
 }
 
 /// Gives the profile the default post and no comment.
 pub(crate) async fn reset(cluster: &Cluster, replica: NodeId, profile: &str) -> Result<(), Error> {
     let note = "One profile, stored on every replica. Do they all show the same?";
     post(cluster, replica, profile, note, include_bytes!("assets/mountains.png")).await?;
-    Client::at(cluster, replica)?.delete(key("comment", profile)?).await?;
+    Client::at(cluster, replica)?.delete(profile_key("comment", profile)?).await?;
     Ok(())
 }
 
@@ -94,9 +94,9 @@ pub(crate) async fn read(
     replica: NodeId,
     profile: &str,
 ) -> Result<Profile, Error> {
-    let (post, comment) = (key("post", profile)?, key("comment", profile)?);
-    let read_start = |key| Operation::Text(Text::GetRange { key, start: 0, end: JSON_BYTES_MAX });
-    let operations = vec![read_start(Argument(&post)), read_start(Argument(&comment))];
+    let (post, comment) = (profile_key("post", profile)?, profile_key("comment", profile)?);
+    let read_prefix = |key| Operation::Text(Text::GetRange { key, start: 0, end: JSON_BYTES_MAX });
+    let operations = vec![read_prefix(Argument(&post)), read_prefix(Argument(&comment))];
     let both = Operation::Batch { watched: Vec::new(), operations };
     if let Answer::Array(answers) = Client::at(cluster, replica)?.execute(&both).await?
         && let [Answer::Bulk(post), Answer::Bulk(comment)] = answers.as_slice()
@@ -114,13 +114,16 @@ pub(crate) async fn read_comment(
     replica: NodeId,
     profile: &str,
 ) -> Result<Option<Comment>, Error> {
-    let value = Client::at(cluster, replica)?.get(key("comment", profile)?).await?;
+    let value = Client::at(cluster, replica)?.get(profile_key("comment", profile)?).await?;
     Ok(value.and_then(|value| serde_json::from_slice(&value).ok()))
 }
 
 /// Returns the members that have a replica of the shard with the profile's comment.
-pub(crate) async fn holders(cluster: &Cluster, profile: &str) -> Result<Vec<NodeId>, Error> {
-    let inspections = cluster.inspect(&key("comment", profile)?, None).await;
+pub(crate) async fn comment_holders(
+    cluster: &Cluster,
+    profile: &str,
+) -> Result<Vec<NodeId>, Error> {
+    let inspections = cluster.inspect(&profile_key("comment", profile)?, None).await;
     Ok(inspections.into_iter().map(|(peer, _)| peer).collect())
 }
 
@@ -130,7 +133,7 @@ pub(crate) async fn read_picture(
     replica: NodeId,
     profile: &str,
 ) -> Result<Option<(Post, Vec<u8>)>, Error> {
-    let value = Client::at(cluster, replica)?.get(key("post", profile)?).await?;
+    let value = Client::at(cluster, replica)?.get(profile_key("post", profile)?).await?;
     let Some(value) = value else { return Ok(None) };
     let (line, picture) = split_line(&value);
     Ok(serde_json::from_slice(line).ok().map(|post| (post, picture.to_vec())))
@@ -139,8 +142,8 @@ pub(crate) async fn read_picture(
 /// Returns the stamps of the comments that the replicas hold, by comment id. A read returns no stamp, so this inspects
 /// the replicas. The comment may change between a caller's read and this inspection, so the caller matches the two by
 /// id.
-pub(crate) async fn stamps(cluster: &Cluster, profile: &str) -> BTreeMap<u32, Version> {
-    let Ok(key) = key("comment", profile) else { return BTreeMap::new() };
+pub(crate) async fn comment_stamps(cluster: &Cluster, profile: &str) -> BTreeMap<u32, Version> {
+    let Ok(key) = profile_key("comment", profile) else { return BTreeMap::new() };
     let inspections = cluster.inspect(&key, None).await.into_iter();
     let stamps = inspections.filter_map(|(_, inspection)| {
         let inspection = inspection.ok()?;
@@ -163,7 +166,7 @@ async fn set(cluster: &Cluster, replica: NodeId, key: &[u8], value: &[u8]) -> Re
     receipt.stamp().ok_or_else(unwritten)
 }
 
-fn key(kind: &str, profile: &str) -> Result<Vec<u8>, Error> {
+fn profile_key(kind: &str, profile: &str) -> Result<Vec<u8>, Error> {
     text::check_name("profile name", profile).map_err(Error::Invalid)?;
     Ok(format!("facetwit:{kind}:{profile}").into_bytes())
 }

@@ -29,7 +29,7 @@ pub(in crate::lab) fn fitted(
     let is_terminal = line_width.is_some();
     let mut table = empty_table(is_terminal, headers, text_columns);
     rows.iter().for_each(|row| add_row(&mut table, row.clone(), headers.len()));
-    let fits = |table: &Table| line_width.is_none_or(|line_width| width(table) <= line_width);
+    let fits = |table: &Table| line_width.is_none_or(|line_width| table_width(table) <= line_width);
     if fits(&table) {
         return table.trim_fmt();
     }
@@ -60,25 +60,29 @@ pub(in crate::lab) fn compact(
         let title_lines = splits.min_by_key(|lines| widest(lines)).unwrap_or(["", title]);
         let values = rows.iter().map(|(_, cells)| cells[column].as_str());
         let cells: Vec<_> = title_lines.into_iter().chain(values).collect();
-        let width = widest(&cells) + COLUMN_GAP;
-        let cells = cells.iter().map(|cell| format!("{cell:>width$}"));
-        match parts.last_mut().filter(|lines| widest(lines) + width + INDENT_WIDTH <= line_width) {
+        let column_width = widest(&cells) + COLUMN_GAP;
+        let cells = cells.iter().map(|cell| format!("{cell:>column_width$}"));
+        match parts
+            .last_mut()
+            .filter(|lines| widest(lines) + column_width + INDENT_WIDTH <= line_width)
+        {
             Some(lines) => lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &cell),
             None => parts.push(cells.collect()),
         }
     }
-    let width = widest(&names);
+    let name_width = widest(&names);
     let lines = parts.iter().flat_map(|lines| names.iter().zip(lines));
-    lines.map(|(name, cells)| line(name, width, cells, line_width)).collect()
+    lines.map(|(name, cells)| line(name, name_width, cells, line_width)).collect()
 }
 
-/// Formats one row: its name, padded to `width`, and its cells. A name that does not fit goes on the line above.
-pub(super) fn line(name: &str, width: usize, cells: &str, line_width: usize) -> String {
-    let width = width.min(line_width.saturating_sub(INDENT_WIDTH + cells.chars().count()));
-    if name.chars().count() > width {
-        wrapped(&format!("  {name}"), "    ", line_width) + &line("", width, cells, line_width)
+/// Formats one row: its name, padded to `name_width`, and its cells. A name that does not fit goes on the line above.
+pub(super) fn line(name: &str, name_width: usize, cells: &str, line_width: usize) -> String {
+    let name_width =
+        name_width.min(line_width.saturating_sub(INDENT_WIDTH + cells.chars().count()));
+    if name.chars().count() > name_width {
+        wrapped(&format!("  {name}"), "    ", line_width) + &line("", name_width, cells, line_width)
     } else {
-        format!("  {name:width$}{cells}").trim_end().to_owned() + "\n"
+        format!("  {name:name_width$}{cells}").trim_end().to_owned() + "\n"
     }
 }
 
@@ -87,7 +91,7 @@ fn widest(texts: &[impl AsRef<str>]) -> usize {
 }
 
 /// Returns the length of the table's longest line, in characters.
-fn width(table: &Table) -> usize {
+fn table_width(table: &Table) -> usize {
     table.to_string().lines().map(|line| line.chars().count()).max().unwrap_or(0)
 }
 

@@ -37,7 +37,7 @@ pub(super) const HINT_LIFETIME: Duration = Duration::from_secs(120);
 /// How long a confirmed hint is redialled after its link was lost.
 const CONFIRMED_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// A confirmed hint outlasts its lifetime if the table has at most this many confirmed addresses.
-const CONFIRMED_KEPT: usize = 8;
+const CONFIRMED_KEPT_MIN: usize = 8;
 /// The shortest time between two dials of an unconfirmed hint.
 pub(super) const HINT_DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The dial rate of all unconfirmed hints together. Each dial is a packet of 1,200 bytes, and the rate is too low to
@@ -101,8 +101,8 @@ struct Candidate {
     task_id: DialTaskId,
     source: Source,
     /// When the address was added or last linked.
-    lifetime_start: Instant,
-    last_dial: Option<Instant>,
+    lifetime_start_at: Instant,
+    last_dial_at: Option<Instant>,
     /// The peer that answered at this address, if any has.
     confirmed_peer: Option<NodeId>,
     /// The node that was reported to be running at this address and has not linked since, with the time of the report.
@@ -110,7 +110,7 @@ struct Candidate {
     expected_node: Option<(NodeId, Instant)>,
     /// A seed's reference count, since the same address may be configured directly and through several host names. It
     /// is 0 for a hint.
-    pins: usize,
+    seed_ref_count: usize,
 }
 
 impl Candidate {
@@ -121,7 +121,7 @@ impl Candidate {
             (_, Some(_)) => CONFIRMED_LIFETIME,
             (_, None) => HINT_LIFETIME,
         };
-        Some(self.lifetime_start + lifetime)
+        Some(self.lifetime_start_at + lifetime)
     }
 }
 
@@ -138,39 +138,39 @@ impl Candidates {
     /// Adds an address. An existing entry takes the new source if that is more trusted and has room in its quota.
     /// Adding a seed also adds a reference to it.
     pub(super) fn add(&mut self, address: SocketAddr, source: Source, now: Instant) -> AddOutcome {
-        if let Some(known) = self.entries.get(&address) {
+        if let Some(existing) = self.entries.get(&address) {
             // From the most trusted to the least: `Seed`, `Reported`, `Discovered`, `Remembered`.
-            let is_more_trusted = match (known.source, source) {
+            let is_more_trusted = match (existing.source, source) {
                 (Source::Seed, _) | (_, Source::Remembered(_)) => false,
                 (Source::Remembered(_), _) => true,
                 (_, Source::Discovered(_)) | (Source::Reported, Source::Reported) => false,
                 (_, Source::Seed | Source::Reported) => true,
             };
-            let added = if is_more_trusted && self.has_room(source, now) {
+            let outcome = if is_more_trusted && self.has_room(source, now) {
                 self.change_source(address, source)
             } else {
                 AddOutcome::Known
             };
             if source == Source::Seed && self.is_seed(address) {
-                self.entries.entry(address).and_modify(|known| known.pins += 1);
+                self.entries.entry(address).and_modify(|existing| existing.seed_ref_count += 1);
             }
-            return added;
+            return outcome;
         }
         if !self.has_room(source, now) {
             return AddOutcome::Full;
         }
         self.last_task_id += 1;
         let task_id = DialTaskId(self.last_task_id);
-        let pins = usize::from(source == Source::Seed);
+        let seed_ref_count = usize::from(source == Source::Seed);
         let confirmed_peer = source.remembered_member();
         let candidate = Candidate {
             task_id,
             source,
-            lifetime_start: now,
-            last_dial: None,
+            lifetime_start_at: now,
+            last_dial_at: None,
             confirmed_peer,
             expected_node: None,
-            pins,
+            seed_ref_count,
         };
         self.entries.insert(address, candidate);
         AddOutcome::New(task_id)
@@ -178,21 +178,25 @@ impl Candidates {
 
     /// Changes the source of a known address. Returns `New` if the address needs a new dial task.
     fn change_source(&mut self, address: SocketAddr, source: Source) -> AddOutcome {
-        let Some(known) = self.entries.get_mut(&address) else { return AddOutcome::Known };
-        let was_remembered = matches!(known.source, Source::Remembered(_));
-        known.source = source;
+        let Some(existing) = self.entries.get_mut(&address) else { return AddOutcome::Known };
+        let was_remembered = matches!(existing.source, Source::Remembered(_));
+        existing.source = source;
         if !was_remembered {
             return AddOutcome::Known;
         }
         // The dial task of a remembered address accepts only members, so a new task replaces it.
         self.last_task_id += 1;
-        known.task_id = DialTaskId(self.last_task_id);
-        AddOutcome::New(known.task_id)
+        existing.task_id = DialTaskId(self.last_task_id);
+        AddOutcome::New(existing.task_id)
     }
 
     /// Adds a reference to a seed that a host name resolves to. Returns the id for a new dial task, or `None` if there
     /// are too many seeds. A known address gets a new task too, because it may belong to a different node than before.
-    pub(super) fn pin(&mut self, address: SocketAddr, now: Instant) -> Option<DialTaskId> {
+    pub(super) fn add_resolved_seed(
+        &mut self,
+        address: SocketAddr,
+        now: Instant,
+    ) -> Option<DialTaskId> {
         self.add(address, Source::Seed, now);
         let seed = self.entries.get_mut(&address).filter(|it| it.source == Source::Seed)?;
         self.last_task_id += 1;
@@ -200,13 +204,18 @@ impl Candidates {
         Some(seed.task_id)
     }
 
-    /// Undoes one [`Self::pin`]. When no reference is left, the address is removed, or becomes a hint if a member is
+    /// Undoes one [`Self::add_resolved_seed`]. When no reference is left, the address is removed, or becomes a hint if a member is
     /// still linked there.
-    pub(super) fn unpin(&mut self, address: SocketAddr, is_linked: bool, now: Instant) {
+    pub(super) fn release_resolved_seed(
+        &mut self,
+        address: SocketAddr,
+        is_linked: bool,
+        now: Instant,
+    ) {
         let becomes_hint = is_linked && self.has_room(Source::Reported, now);
         let Some(seed) = self.entries.get_mut(&address) else { return };
-        seed.pins = seed.pins.saturating_sub(1);
-        match seed.pins {
+        seed.seed_ref_count = seed.seed_ref_count.saturating_sub(1);
+        match seed.seed_ref_count {
             0 if becomes_hint => seed.source = Source::Reported,
             0 => drop(self.entries.remove(&address)),
             _ => {}
@@ -262,7 +271,7 @@ impl Candidates {
         }
         // Only unconfirmed hints are rate-limited: first each address, and then all of them together.
         if candidate.source != Source::Seed && candidate.confirmed_peer.is_none() {
-            let next = candidate.last_dial.map(|last| last + HINT_DIAL_INTERVAL);
+            let next = candidate.last_dial_at.map(|last| last + HINT_DIAL_INTERVAL);
             if let Some(next) = next.filter(|next| *next > now) {
                 return DialAction::WaitUntil(next);
             }
@@ -275,18 +284,18 @@ impl Candidates {
             }
             self.rate_window = Some((window_start, dials + 1));
         }
-        self.entries.entry(address).and_modify(|it| it.last_dial = Some(now));
+        self.entries.entry(address).and_modify(|it| it.last_dial_at = Some(now));
         DialAction::Dial
     }
 
-    /// Whether a hint's lifetime has ended, and it is not one of the last `CONFIRMED_KEPT` confirmed addresses.
+    /// Whether a hint's lifetime has ended, and it is not one of the last `CONFIRMED_KEPT_MIN` confirmed addresses.
     fn should_expire(&self, candidate: &Candidate, now: Instant) -> bool {
         if candidate.expires_at().is_none_or(|end| end > now) {
             return false;
         }
         candidate.confirmed_peer.is_none()
             || self.entries.values().filter(|it| it.confirmed_peer.is_some()).count()
-                > CONFIRMED_KEPT
+                > CONFIRMED_KEPT_MIN
     }
 
     /// Confirms an address: records that `peer` answered there, and restarts its lifetime.
@@ -299,7 +308,7 @@ impl Candidates {
     ) {
         if let Some(candidate) = self.entries.get_mut(&address).filter(|it| it.task_id == task_id) {
             candidate.confirmed_peer = Some(peer);
-            candidate.lifetime_start = now;
+            candidate.lifetime_start_at = now;
         }
     }
 
@@ -471,7 +480,7 @@ mod tests {
         let left = confirmed.iter().filter(|(address, task_id)| {
             table.next_action(*address, *task_id, year) == DialAction::Dial
         });
-        assert_eq!(left.count(), CONFIRMED_KEPT);
+        assert_eq!(left.count(), CONFIRMED_KEPT_MIN);
         assert_eq!(table.next_action(address(1), seed, year), DialAction::Dial);
     }
 
@@ -512,12 +521,12 @@ mod tests {
         let now = Instant::now();
         let mut table = Candidates::default();
         table.add(address(1), Source::Seed, now);
-        table.pin(address(2), now).unwrap();
+        table.add_resolved_seed(address(2), now).unwrap();
         // Address 1 is also configured, 2 is also another name's, and a member is linked at 3. Only these remain.
         for number in 0..5_000 {
-            let task_id = table.pin(address(number), now).unwrap();
+            let task_id = table.add_resolved_seed(address(number), now).unwrap();
             let is_linked = number == 3;
-            table.unpin(address(number), is_linked, now);
+            table.release_resolved_seed(address(number), is_linked, now);
             assert_eq!(table.is_current(address(number), task_id), (1..=3).contains(&number));
         }
         assert_eq!((table.entries.len(), table.hint_count()), (3, 1));

@@ -61,7 +61,7 @@ pub(super) struct ClusterIdCheck {
     original_id: OriginalClusterId,
     is_empty: bool,
     /// Whether the node runs with `--merge`, and so accepts a peer of any cluster.
-    merges: bool,
+    accepts_any_cluster: bool,
     /// The other members, as last read from the roster.
     roster: BTreeSet<NodeId>,
     /// The members listed by the peer whose cluster ID this node adopted. The roster learns of them later.
@@ -69,7 +69,7 @@ pub(super) struct ClusterIdCheck {
 }
 
 impl ClusterIdCheck {
-    /// Creates the state from the `stored` membership. If the node is empty or `merges` is set, its original cluster ID
+    /// Creates the state from the `stored` membership. If the node is empty or `accepts_any_cluster` is set, its original cluster ID
     /// is derived from `secret` and `cluster` instead.
     pub(super) fn new(
         id: NodeId,
@@ -77,7 +77,7 @@ impl ClusterIdCheck {
         second_secret: Option<&Secret>,
         cluster: &str,
         stored: Membership,
-        merges: bool,
+        accepts_any_cluster: bool,
     ) -> Self {
         let cluster_id_of = |secret: &Secret| OriginalClusterId {
             tag: secret.discovery_tag(cluster),
@@ -89,10 +89,10 @@ impl ClusterIdCheck {
             configured_ids: second_secret.into_iter().chain([secret]).map(cluster_id_of).collect(),
             original_id: stored
                 .home
-                .filter(|_| !is_empty && !merges)
+                .filter(|_| !is_empty && !accepts_any_cluster)
                 .unwrap_or_else(|| cluster_id_of(secret)),
             is_empty,
-            merges,
+            accepts_any_cluster,
             roster: stored.members,
             inherited_members: BTreeSet::new(),
         }
@@ -104,7 +104,7 @@ impl ClusterIdCheck {
             home: Some(self.original_id),
             changed: !self.configured_ids.contains(&self.original_id),
             empty: self.is_empty,
-            merges: self.merges,
+            merges: self.accepts_any_cluster,
             members: self.members().take(LISTED_MEMBERS_MAX).collect(),
         }
     }
@@ -122,9 +122,9 @@ impl ClusterIdCheck {
         // nothing.
         let has_same_id = theirs.home == Some(self.original_id) && !self.original_id.is_public;
         let is_related = has_same_id || theirs.members.iter().chain([&peer]).any(is_our_member);
-        let accepts_any_cluster = [&ours, &theirs].iter().any(|info| info.empty || info.merges);
+        let either_accepts_any = [&ours, &theirs].iter().any(|info| info.empty || info.merges);
         let (changed_node, other_node) = match (ours.changed, theirs.changed) {
-            _ if is_related || accepts_any_cluster => return Ok(()),
+            _ if is_related || either_accepts_any => return Ok(()),
             (false, false) => return Ok(()),
             (_, true) => (hello.name.as_str(), own_name),
             (true, false) => (own_name, hello.name.as_str()),

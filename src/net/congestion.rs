@@ -11,7 +11,7 @@
 //!   allowance.
 //!
 //! Invariant: on a link that merely has little bandwidth, queueing delay builds up, and Cubic can then shrink the
-//! window as usual, down to `QUEUED_PACKETS_MIN`.
+//! window as usual, down to `QUEUEING_WINDOW_PACKETS_MIN`.
 //!
 //! Source: RFC 9002, section 7.6 (persistent congestion), which is designed for the internet.
 
@@ -34,10 +34,10 @@ const WINDOW_BYTES_MIN: u64 = 32 << 10;
 /// the number of packets that a peer acknowledges at once.
 const WINDOW_PACKETS_MIN: u64 = 16;
 /// The path counts as queueing when the round trip exceeds twice its minimum by this much.
-const QUEUE_DELAY: Duration = Duration::from_millis(20);
+const QUEUEING_DELAY_MIN: Duration = Duration::from_millis(20);
 /// The minimum window on a queueing path, in packets. It is small because many links may share the queue, as at a node
 /// that relays for others.
-const QUEUED_PACKETS_MIN: u64 = 4;
+const QUEUEING_WINDOW_PACKETS_MIN: u64 = 4;
 
 /// How many packets each probe of a silent link adds to the window.
 const EXTRA_PACKETS_PER_PROBE: u64 = 2;
@@ -68,7 +68,7 @@ struct CutTolerantCubic {
     monitor: Arc<CongestionMonitor>,
     /// The earliest time at which `monitor` is told again that a packet was sent.
     next_notify_at: Instant,
-    /// Whether the round trip at the last acknowledgement showed queueing; see `QUEUE_DELAY`.
+    /// Whether the round trip at the last acknowledgement showed queueing; see `QUEUEING_DELAY_MIN`.
     is_queueing: bool,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct CongestionMonitor {
     /// The shortest round trip since the last `take_min_round_trip`; quinn reports single round trips only to the
     /// controller. Stored as the bitwise complement of the microseconds, so that 0 means none and `fetch_max` keeps the
     /// shortest.
-    min_round_trip: AtomicU64,
+    inverted_min_round_trip: AtomicU64,
     /// Notified when the connection sends, at most once per [`OUTAGE_POLL_INTERVAL`].
     pub(super) packet_sent: Event,
 }
@@ -94,7 +94,7 @@ impl CongestionMonitor {
 
     /// Returns the shortest round trip since the last call, or `None` if no packet was acknowledged.
     pub(super) fn take_min_round_trip(&self) -> Option<Duration> {
-        let complement = self.min_round_trip.swap(0, Ordering::Relaxed);
+        let complement = self.inverted_min_round_trip.swap(0, Ordering::Relaxed);
         (complement != 0).then(|| Duration::from_micros(!complement))
     }
 
@@ -126,8 +126,8 @@ impl Controller for CutTolerantCubic {
         rtt: &RttEstimator,
     ) {
         let micros = now.saturating_duration_since(sent).as_micros() as u64;
-        self.monitor.min_round_trip.fetch_max(!micros, Ordering::Relaxed);
-        self.is_queueing = rtt.get() > 2 * rtt.min() + QUEUE_DELAY;
+        self.monitor.inverted_min_round_trip.fetch_max(!micros, Ordering::Relaxed);
+        self.is_queueing = rtt.get() > 2 * rtt.min() + QUEUEING_DELAY_MIN;
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -160,7 +160,7 @@ impl Controller for CutTolerantCubic {
 
     fn window(&self) -> u64 {
         let window_min = if self.is_queueing {
-            QUEUED_PACKETS_MIN * self.packet_bytes
+            QUEUEING_WINDOW_PACKETS_MIN * self.packet_bytes
         } else {
             WINDOW_BYTES_MIN.max(WINDOW_PACKETS_MIN * self.packet_bytes)
         };

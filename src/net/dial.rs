@@ -22,13 +22,13 @@ use quinn::ConnectionError;
 use super::Net;
 use super::candidates::{DialAction, DialTaskId};
 use super::driver::tick;
-use super::emulation::canonical;
+use super::emulation::canonical_address;
 use super::hello::CloseCode;
 use super::identity::SERVER_NAME;
 use super::link::Link;
 use super::link_failure::LinkFailure;
 use super::listener::{ConnectOutcome, Direction, peer_of};
-use super::paths::PROBE_INTERVAL;
+use super::paths::PROBE_SERIES_INTERVAL;
 use super::wait::{cancel_on, until};
 use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
@@ -72,10 +72,10 @@ impl DialBackoff {
         }
     }
 
-    /// Returns the current backoff with ±25% jitter, and doubles it for the next call. `refused` selects the longer
+    /// Returns the current backoff with ±25% jitter, and doubles it for the next call. `was_refused` selects the longer
     /// range that follows a refusal.
-    fn next_pause(&mut self, refused: bool) -> Duration {
-        let (min, max) = if refused {
+    fn next_pause(&mut self, was_refused: bool) -> Duration {
+        let (min, max) = if was_refused {
             (REFUSED_BACKOFF_MIN, REFUSED_BACKOFF_MAX)
         } else {
             (BACKOFF_MIN, BACKOFF_MAX)
@@ -155,8 +155,8 @@ impl<'a> DialTask<'a> {
         if lifetime > BACKOFF_MAX || !self.dialled_current_link {
             self.backoff = DialBackoff::new();
         }
-        let refused = false;
-        self.net.pause(self.backoff.next_pause(refused)).await;
+        let was_refused = false;
+        self.net.pause(self.backoff.next_pause(was_refused)).await;
         self.dialled_current_link = false;
     }
 
@@ -165,7 +165,7 @@ impl<'a> DialTask<'a> {
         let (net, address) = (self.net, self.address);
         let mut healed = pin!(net.wait_for_heal(address));
         // If the attempt gets no answer, it keeps waiting during the backoff that follows it; see `extra_timeout`.
-        let (began, extra_timeout) = (net.now(), self.backoff.extra_timeout());
+        let (began_at, extra_timeout) = (net.now(), self.backoff.extra_timeout());
         let Some(outcome) =
             net.connect(address, self.members_only, extra_timeout, healed.as_mut()).await
         else {
@@ -186,7 +186,7 @@ impl<'a> DialTask<'a> {
                 }
                 self.confirm_peer();
             }
-            ConnectOutcome::SelfConnection => {
+            ConnectOutcome::SelfOrShuttingDown => {
                 net.inner.unlinked.clear(address, None);
                 log::debug!("{address} is this node itself and is dialled no more");
                 return ControlFlow::Break(());
@@ -196,17 +196,17 @@ impl<'a> DialTask<'a> {
                 return ControlFlow::Break(());
             }
             ConnectOutcome::Unanswered => {
-                already_waited = began.elapsed().saturating_sub(CONNECT_TIMEOUT);
+                already_waited = began_at.elapsed().saturating_sub(CONNECT_TIMEOUT);
                 net.report_unanswered(address, self.known_peer);
             }
             ConnectOutcome::Lost(ref reason) => {
-                already_waited = began.elapsed().saturating_sub(CONNECT_TIMEOUT);
+                already_waited = began_at.elapsed().saturating_sub(CONNECT_TIMEOUT);
                 log::debug!("the handshake with {address} broke off: {reason}");
             }
             ConnectOutcome::Refused => {}
         }
-        let refused = matches!(outcome, ConnectOutcome::Refused);
-        let pause = self.backoff.next_pause(refused).saturating_sub(already_waited);
+        let was_refused = matches!(outcome, ConnectOutcome::Refused);
+        let pause = self.backoff.next_pause(was_refused).saturating_sub(already_waited);
         // If an injected fault is lifted during the pause, end the pause and reset the backoff.
         if cancel_on(healed, net.pause(pause)).await.is_none() {
             self.backoff = DialBackoff::new();
@@ -223,7 +223,7 @@ impl<'a> DialTask<'a> {
         let (net, address) = (self.net, self.address);
         let current_link = || self.current_link().filter(|_| self.owns_candidate());
         while let Some(link) = current_link() {
-            let is_other_path = link.hops() > 1 || link.address != canonical(address);
+            let is_other_path = link.hop_count() > 1 || link.address != canonical_address(address);
             let other_path_stalled = || is_other_path && link.outage.is_stalled();
             let is_gone = || current_link().is_none_or(|current| !Arc::ptr_eq(&current, &link));
             let probe_until_better = async {
@@ -232,7 +232,7 @@ impl<'a> DialTask<'a> {
                         is_other_path && link.path_cost().can_be_beaten()
                     })
                     .await;
-                    let next_probe_series = tick(PROBE_INTERVAL);
+                    let next_probe_series = tick(PROBE_SERIES_INTERVAL);
                     if net.is_better_direct_path(address, &link).await {
                         return;
                     }
@@ -252,7 +252,9 @@ impl<'a> DialTask<'a> {
 
     /// Returns the direct link at this address, or else any link to the peer that was found there.
     fn current_link(&self) -> Option<Arc<Link>> {
-        self.net.direct_link_at(canonical(self.address)).or_else(|| self.net.link(self.known_peer?))
+        self.net
+            .direct_link_at(canonical_address(self.address))
+            .or_else(|| self.net.link(self.known_peer?))
     }
 
     /// Whether the node is open, and the table of candidates still assigns the address to this task.
@@ -353,7 +355,7 @@ impl Net {
             Some(Ok(connection))
                 if members_only && !peer_of(&connection).is_ok_and(|peer| self.is_member(peer)) =>
             {
-                connection.close(CloseCode::Unanswered.number(), b"another node was expected");
+                connection.close(CloseCode::MayReconnect.number(), b"another node was expected");
                 ConnectOutcome::NotAMember
             }
             Some(Ok(connection)) => self.handshake(connection, Direction::Dialled).await,

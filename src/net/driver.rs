@@ -74,9 +74,9 @@ static DRIVER: OnceLock<Result<Driver, ErrorKind>> = OnceLock::new();
 
 thread_local! {
     /// How many [`Cork`]s this thread has.
-    static CORKS: Cell<usize> = const { Cell::new(0) };
+    static CORK_COUNT: Cell<usize> = const { Cell::new(0) };
     /// Whether this thread has queued a task or job under a cork, and so still has to run it or wake the QUIC thread.
-    static HAS_ENQUEUED: Cell<bool> = const { Cell::new(false) };
+    static HAS_CORKED_WORK: Cell<bool> = const { Cell::new(false) };
     /// Whether this thread is running the event loop and is not inside a job.
     static IS_EVENT_LOOP: Cell<bool> = const { Cell::new(false) };
     /// The wakers to call when this thread drops its last cork, without duplicates.
@@ -93,14 +93,14 @@ pub(crate) struct Cork(PhantomData<*const ()>);
 
 impl Cork {
     pub(crate) fn new() -> Self {
-        CORKS.set(CORKS.get() + 1);
+        CORK_COUNT.set(CORK_COUNT.get() + 1);
         Self(PhantomData)
     }
 
     /// Calls `waker` when this thread drops its last cork, after the inline tasks, or at once if it holds no cork. The
     /// QUIC thread never drops its cork, and calls the waker before it parks, or after `DEFERRED_PASSES_MAX` passes.
     pub(crate) fn defer_wake(waker: &Waker) {
-        if CORKS.get() == 0 {
+        if CORK_COUNT.get() == 0 {
             return waker.wake_by_ref();
         }
         DEFERRED_WAKERS.with_borrow_mut(|deferred| {
@@ -113,18 +113,18 @@ impl Cork {
 
 impl Drop for Cork {
     fn drop(&mut self) {
-        let remaining = CORKS.get() - 1;
-        // Run the tasks before decrementing `CORKS`. If one of them wakes another task, that is then only queued for
+        let remaining_corks = CORK_COUNT.get() - 1;
+        // Run the tasks before decrementing `CORK_COUNT`. If one of them wakes another task, that is then only queued for
         // `run_inline`, and does not wake the QUIC thread.
-        if remaining == 0
-            && HAS_ENQUEUED.get()
+        if remaining_corks == 0
+            && HAS_CORKED_WORK.get()
             && let Ok(driver) = driver()
         {
             driver.run_inline();
-            HAS_ENQUEUED.set(false);
+            HAS_CORKED_WORK.set(false);
         }
-        CORKS.set(remaining);
-        if remaining == 0 {
+        CORK_COUNT.set(remaining_corks);
+        if remaining_corks == 0 {
             wake_deferred();
         }
     }
@@ -145,12 +145,12 @@ fn wake_deferred() {
 struct Driver {
     poll: Mutex<mio::Poll>,
     /// The ready queue: the tasks that were woken and have not run yet.
-    ready: Mutex<Vec<Arc<Task>>>,
+    ready_tasks: Mutex<Vec<Arc<Task>>>,
     jobs: Mutex<VecDeque<Box<dyn FnOnce() + Send>>>,
     watchdog: Watchdog,
     is_parked: AtomicBool,
     /// Interrupts the poll, to unpark the QUIC thread.
-    waker: mio::Waker,
+    poll_waker: mio::Waker,
     registry: Registry,
     sockets: Mutex<HashMap<usize, Weak<Readiness>>>,
     next_socket_id: AtomicUsize,
@@ -169,11 +169,11 @@ fn driver() -> io::Result<&'static Driver> {
             system::use_fine_timers();
             let poll = mio::Poll::new()?;
             let driver = Driver {
-                ready: Mutex::default(),
+                ready_tasks: Mutex::default(),
                 jobs: Mutex::default(),
                 watchdog: Watchdog::default(),
                 is_parked: AtomicBool::new(false),
-                waker: mio::Waker::new(poll.registry(), WAKER_TOKEN)?,
+                poll_waker: mio::Waker::new(poll.registry(), WAKER_TOKEN)?,
                 registry: poll.registry().try_clone()?,
                 sockets: Mutex::default(),
                 next_socket_id: AtomicUsize::new(0),
@@ -287,15 +287,15 @@ impl Task {
 
 impl Driver {
     fn enqueue(&self, task: Arc<Task>) {
-        self.ready.lock().push(task);
+        self.ready_tasks.lock().push(task);
         self.notify();
     }
 
     /// Wakes the QUIC thread for newly queued work. Under a cork, this is left to whoever drops the cork.
     fn notify(&self) {
-        match CORKS.get() {
+        match CORK_COUNT.get() {
             0 => self.unpark(),
-            _ => HAS_ENQUEUED.set(true),
+            _ => HAS_CORKED_WORK.set(true),
         }
     }
 
@@ -303,7 +303,7 @@ impl Driver {
     /// work.
     fn run_inline(&self) {
         for _ in 0..INLINE_TASKS_MAX {
-            let mut ready = self.ready.lock();
+            let mut ready = self.ready_tasks.lock();
             let is_idle = ready.is_empty() && self.jobs.lock().is_empty();
             // A QUIC thread that is awake finds the queued work by itself.
             if is_idle || !self.is_parked.load(Ordering::SeqCst) {
@@ -319,7 +319,7 @@ impl Driver {
 
     fn unpark(&self) {
         if self.is_parked.swap(false, Ordering::SeqCst)
-            && let Err(error) = self.waker.wake()
+            && let Err(error) = self.poll_waker.wake()
         {
             log::error!("cannot wake the QUIC thread: {error}");
         }
@@ -329,16 +329,16 @@ impl Driver {
     fn run(&self) {
         IS_EVENT_LOOP.set(true);
         let mut events = Events::with_capacity(EVENTS_MAX);
-        let mut ready = Vec::new();
+        let mut pass_tasks = Vec::new();
         // This thread holds a cork throughout. It checks the ready queue itself, so it need not wake itself.
         let _cork = Cork::new();
         loop {
             let timeout = self.prepare_to_park();
             // Call the deferred wakers after `prepare_to_park`, so that a thread woken here sees this one as parked and
             // may run tasks inline. If a waker queues work itself, `unpark` keeps the poll below from blocking.
-            HAS_ENQUEUED.set(false);
+            HAS_CORKED_WORK.set(false);
             wake_deferred();
-            if HAS_ENQUEUED.get() {
+            if HAS_CORKED_WORK.get() {
                 self.unpark();
             }
             if let Err(error) = self.poll.lock().poll(&mut events, timeout)
@@ -360,8 +360,8 @@ impl Driver {
                 if !self.run_jobs() {
                     return;
                 }
-                std::mem::swap(&mut *self.ready.lock(), &mut ready);
-                if ready.is_empty() {
+                std::mem::swap(&mut *self.ready_tasks.lock(), &mut pass_tasks);
+                if pass_tasks.is_empty() {
                     break;
                 }
                 // Deferred wakers normally wait until this thread parks. Do not let a busy loop starve them.
@@ -371,7 +371,7 @@ impl Driver {
                     deferred_passes = 0;
                     wake_deferred();
                 }
-                ready.drain(..).for_each(Task::run);
+                pass_tasks.drain(..).for_each(Task::run);
             }
         }
     }
@@ -396,7 +396,7 @@ impl Driver {
     /// Marks the thread as parked unless work is queued, and returns the poll timeout. `None` means no timeout.
     fn prepare_to_park(&self) -> Option<Duration> {
         self.is_parked.store(true, Ordering::SeqCst);
-        if !self.ready.lock().is_empty() || !self.jobs.lock().is_empty() {
+        if !self.ready_tasks.lock().is_empty() || !self.jobs.lock().is_empty() {
             self.is_parked.store(false, Ordering::SeqCst);
             return Some(Duration::ZERO);
         }
@@ -550,11 +550,11 @@ impl Future for Alarm {
             let waker = cx.waker().clone();
             let mut timers = driver.timers.lock();
             timers.insert(key, waker.clone());
-            let is_first = timers.first_key_value().is_some_and(|(first, _)| *first == key);
+            let is_earliest = timers.first_key_value().is_some_and(|(first, _)| *first == key);
             drop(timers);
             self.registration = Some((key, waker));
             // A parked QUIC thread has computed its poll timeout without this timer.
-            if is_first {
+            if is_earliest {
                 driver.unpark();
             }
         }

@@ -103,7 +103,7 @@ impl Net {
         if Arc::ptr_eq(younger, new) {
             return Err(close_reason);
         }
-        self.report_refusal(old.address, None, RefusedReason::Clone, &close_reason.reason);
+        self.report_refusal(old.address, None, RefusedReason::Clone, &close_reason.message);
         old.close(&close_reason);
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Net {
             return CloseReason::new(CloseCode::SelfConnection, "this is the node itself");
         }
         let (ours, theirs) = (self.run_info(), hello.run_info());
-        let peer_address = super::emulation::canonical(connection.remote_address());
+        let peer_address = super::emulation::canonical_address(connection.remote_address());
         // `DuplicateIdentity` tells the other node that this one shuts down. `YoungerDuplicate` tells the other node to
         // shut down.
         let (code, older, uptime) = if ours.yields_to(theirs) {
@@ -150,17 +150,17 @@ impl Net {
     pub(super) fn yield_if_duplicate(&self, connection_end: &ConnectionEnd) {
         if let ConnectionEnd::ClosedByPeer(CloseReason {
             code: CloseCode::YoungerDuplicate,
-            reason,
+            message,
         }) = connection_end
         {
-            self.request_shutdown(reason.clone());
+            self.request_shutdown(message.clone());
         }
     }
 
     /// Notifies the layers above that this node must shut down.
-    fn request_shutdown(&self, why: String) {
+    fn request_shutdown(&self, message: String) {
         if let Some(handler) = self.handler() {
-            handler(self, NetEvent::GivesWay { why });
+            handler(self, NetEvent::GivesWay { why: message });
         }
     }
 }
@@ -171,8 +171,8 @@ async fn is_alive(connection: &Connection) -> bool {
     let round_trip = connection.rtt();
     let timeout = (round_trip * ANSWER_ROUND_TRIPS).clamp(ANSWER_TIMEOUT_MIN, ANSWER_TIMEOUT_MAX);
     let polls_max = timeout.as_millis() / POLL_INTERVAL.as_millis();
-    for answer in 0..ANSWERS_REQUIRED {
-        if answer > 0 {
+    for answer_index in 0..ANSWERS_REQUIRED {
+        if answer_index > 0 {
             // Packets that were in flight with the first answer must not count as the second.
             pause(round_trip * 2).await;
         }

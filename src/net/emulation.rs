@@ -73,7 +73,7 @@ pub struct EmulationCount {
 struct Shared {
     profile: Profile,
     /// The time origin of `State::uplink`.
-    created: Instant,
+    created_at: Instant,
     state: Mutex<State>,
 }
 
@@ -81,7 +81,7 @@ struct Shared {
 /// downlink.
 struct Medium {
     /// The time origin of the bottlenecks' rate limiters.
-    start: Instant,
+    started_at: Instant,
     bottlenecks: Mutex<SharedBottlenecks>,
 }
 
@@ -92,7 +92,7 @@ struct State {
     /// The time origin of the profile's partition schedule.
     schedule_start: Instant,
     /// This node's number in the profile.
-    me: usize,
+    own_number: usize,
     rng: fastrand::Rng,
     /// The number in the profile of the node at each known address.
     node_numbers: HashMap<SocketAddr, usize>,
@@ -106,26 +106,26 @@ struct State {
     last_sequence: u64,
     /// The waker of the delivery task.
     delivery_waker: Option<Waker>,
-    count: EmulationCount,
+    counters: EmulationCount,
     /// The planned and the actual delay of up to `DELAY_SAMPLES_MAX` packets.
     delay_samples: Vec<(Duration, Duration)>,
 }
 
 impl Emulation {
-    /// Creates the network that `profile` describes for node number `me`, with the random seed `seed`. The partition
+    /// Creates the network that `profile` describes for node number `own_number`, with the random seed `seed`. The partition
     /// schedule starts now, unless [`begin`](Self::begin) sets another time. The profile may list the nodes' addresses;
     /// for any other address, call [`place`](Self::place).
     pub fn new(profile: Profile, me: usize, seed: u64) -> Self {
         let node_numbers =
-            profile.addresses().iter().map(|(address, node)| (canonical(*address), *node));
+            profile.addresses().iter().map(|(address, node)| (canonical_address(*address), *node));
         let state = State {
-            uplink: profile.port(me),
+            uplink: profile.uplink_limiter(me),
             medium: Arc::new(Medium {
-                start: Instant::now(),
+                started_at: Instant::now(),
                 bottlenecks: Mutex::new(SharedBottlenecks::of(&profile)),
             }),
             schedule_start: Instant::now(),
-            me,
+            own_number: me,
             rng: fastrand::Rng::with_seed(seed),
             node_numbers: node_numbers.take(LINKS_MAX).collect(),
             links: HashMap::new(),
@@ -134,10 +134,10 @@ impl Emulation {
             delayed_bytes: 0,
             last_sequence: 0,
             delivery_waker: None,
-            count: EmulationCount::default(),
+            counters: EmulationCount::default(),
             delay_samples: Vec::new(),
         };
-        Self(Arc::new(Shared { profile, created: Instant::now(), state: Mutex::new(state) }))
+        Self(Arc::new(Shared { profile, created_at: Instant::now(), state: Mutex::new(state) }))
     }
 
     /// Makes this node use the same shared medium and downlinks as `other`, another node's emulation, if that is given.
@@ -155,7 +155,7 @@ impl Emulation {
 
     /// Maps `address` to the profile's node number `node`. Unknown addresses use the default link.
     pub fn place(&self, address: SocketAddr, node: usize) {
-        let address = canonical(address);
+        let address = canonical_address(address);
         let mut state = self.0.state.lock();
         if state.node_numbers.len() < LINKS_MAX || state.node_numbers.contains_key(&address) {
             state.node_numbers.insert(address, node);
@@ -166,7 +166,7 @@ impl Emulation {
     /// Changes this node's number in the profile. The caller should also update the other nodes' numbers with `place`.
     pub fn renumber(&self, me: usize) {
         let mut state = self.0.state.lock();
-        (state.me, state.uplink) = (me, self.0.profile.port(me));
+        (state.own_number, state.uplink) = (me, self.0.profile.uplink_limiter(me));
         state.links.clear();
     }
 
@@ -182,7 +182,7 @@ impl Emulation {
 
     /// Returns the packet counters.
     pub fn count(&self) -> EmulationCount {
-        self.0.state.lock().count
+        self.0.state.lock().counters
     }
 
     /// Returns the planned and the actual delay of the first packets that waited for a timer since
@@ -194,20 +194,21 @@ impl Emulation {
     /// The profile's latency to `address` and back.
     pub(super) fn round_trip(&self, address: SocketAddr) -> Duration {
         let (state, profile) = (self.0.state.lock(), &self.0.profile);
-        match state.node_numbers.get(&canonical(address)) {
+        match state.node_numbers.get(&canonical_address(address)) {
             Some(&node) => {
-                profile.link(state.me, node).latency + profile.link(node, state.me).latency
+                profile.link(state.own_number, node).latency
+                    + profile.link(node, state.own_number).latency
             }
             None => 2 * profile.default_link().latency,
         }
     }
 
-    /// Applies the profile to the packets in `transmit`. Packets that are due now go to `send`, and the others are
-    /// delayed. If `send` fails, the packet is dropped and counted, because a retry would repeat its random decision.
+    /// Applies the profile to the packets in `transmit`. Packets that are due now go to `send_now`, and the others are
+    /// delayed. If `send_now` fails, the packet is dropped and counted, because a retry would repeat its random decision.
     pub(super) fn send(
         &self,
         transmit: &Transmit<'_>,
-        send: impl Fn(&Transmit<'_>) -> io::Result<()>,
+        send_now: impl Fn(&Transmit<'_>) -> io::Result<()>,
     ) {
         let now = Instant::now();
         let packet_size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
@@ -227,9 +228,10 @@ impl Emulation {
         if let Some(waker) = delivery_waker {
             waker.wake();
         }
-        let refused_count = due.iter().filter(|packet| send(&packet.transmit()).is_err()).count();
+        let refused_count =
+            due.iter().filter(|packet| send_now(&packet.transmit()).is_err()).count();
         if refused_count > 0 {
-            self.0.state.lock().count.queue_full += refused_count as u64;
+            self.0.state.lock().counters.queue_full += refused_count as u64;
         }
     }
 
@@ -300,37 +302,38 @@ impl State {
         contents: &[u8],
     ) {
         let schedule_time = now.saturating_duration_since(self.schedule_start);
-        let address = canonical(transmit.destination);
+        let address = canonical_address(transmit.destination);
         let has_own_link = self.links.len() < LINKS_MAX || self.links.contains_key(&address);
         let node_number = self.node_numbers.get(&address).copied();
         let link = if has_own_link {
             self.links.entry(address).or_insert_with(|| {
                 LinkState::new(match node_number {
-                    Some(node) => shared.profile.link(self.me, node),
+                    Some(node) => shared.profile.link(self.own_number, node),
                     None => shared.profile.default_link(),
                 })
             })
         } else {
             &mut self.overflow_link
         };
-        self.count.offered += 1;
+        self.counters.offered += 1;
         let fate = {
             let mut bottlenecks = self.medium.bottlenecks.lock();
             let [medium, downlink] =
-                bottlenecks.hops(self.me, node_number, self.medium.start.elapsed());
+                bottlenecks.hops(self.own_number, node_number, self.medium.started_at.elapsed());
             // Each bottleneck is a tuple: its rate limiter, the time on its clock, and how many times the packet
             // crosses it.
-            let uplink = (self.uplink.as_mut(), now.saturating_duration_since(shared.created), 1);
+            let uplink =
+                (self.uplink.as_mut(), now.saturating_duration_since(shared.created_at), 1);
             link.fate_via([uplink, medium, downlink], schedule_time, contents.len(), &mut self.rng)
         };
         match fate {
-            Fate::Drop(DropReason::Loss) => self.count.lost += 1,
-            Fate::Drop(DropReason::Cut) => self.count.cut += 1,
-            Fate::Drop(DropReason::QueueFull) => self.count.queue_full += 1,
+            Fate::Drop(DropReason::Loss) => self.counters.lost += 1,
+            Fate::Drop(DropReason::Cut) => self.counters.cut += 1,
+            Fate::Drop(DropReason::QueueFull) => self.counters.queue_full += 1,
             Fate::Deliver { after, again } => {
                 self.enqueue(now, after, transmit, contents);
                 if let Some(again) = again {
-                    self.count.duplicated += 1;
+                    self.counters.duplicated += 1;
                     self.enqueue(now, again, transmit, contents);
                 }
             }
@@ -340,7 +343,7 @@ impl State {
     /// Queues a packet to be sent after `delay`, or drops it if the delayed packets have reached their memory limit.
     fn enqueue(&mut self, now: Instant, delay: Duration, transmit: &Transmit<'_>, contents: &[u8]) {
         if self.delayed_bytes + contents.len() > DELAYED_BYTES_MAX {
-            self.count.queue_full += 1;
+            self.counters.queue_full += 1;
             return;
         }
         self.delayed_bytes += contents.len();
@@ -369,7 +372,12 @@ impl State {
 
 impl fmt::Debug for Emulation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Emulation({} around node {})", self.0.profile.name(), self.0.state.lock().me)
+        write!(
+            f,
+            "Emulation({} around node {})",
+            self.0.profile.name(),
+            self.0.state.lock().own_number
+        )
     }
 }
 
@@ -390,7 +398,7 @@ pub fn load_profile(name_or_path: &str) -> Result<Profile, NetError> {
 }
 
 /// Converts an IPv4-mapped IPv6 address, as a dual-stack socket reports it, to the plain IPv4 address.
-pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
+pub(super) fn canonical_address(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 

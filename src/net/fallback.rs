@@ -41,10 +41,10 @@ struct State {
 /// one is running or a recent one used probes that were large enough.
 pub(super) fn should_use_sideband(link: &Arc<Link>, bytes: usize) -> bool {
     // A link that is itself relayed has no UDP path to its peer, and one below wire level 24 has no sideband.
-    if link.hops() > 1 || !link.has_sideband() {
+    if link.hop_count() > 1 || !link.has_sideband() {
         return false;
     }
-    let mut state = link.fallback.0.lock();
+    let mut state = link.sideband_fallback.0.lock();
     let is_blocked = state.is_blocked;
     // A packet that fits every MTU needs only the smallest probe. But a block is lifted only by a full probe, because
     // small ones would also pass a path whose MTU caused the block.
@@ -64,7 +64,7 @@ pub(super) fn should_use_sideband(link: &Arc<Link>, bytes: usize) -> bool {
 /// Without an echo, a blocked sideband stays blocked, and an open one becomes blocked only if QUIC packets still
 /// arrive. Otherwise the whole link is down, and a stream would not help.
 async fn check_sideband(link: Arc<Link>, probe_bytes: usize, was_blocked: bool) {
-    let probe = link.probes.new_probe(probe_bytes);
+    let probe = link.pending_probes.new_probe(probe_bytes);
     let copies = if was_blocked { 1 } else { PROBES_LOST_MAX };
     let packets_received = || link.connection.stats().udp_rx.datagrams;
     let mut received_before = 0;
@@ -88,6 +88,6 @@ async fn check_sideband(link: Arc<Link>, probe_bytes: usize, was_blocked: bool) 
         let how = if is_blocked { "a stream, as UDP packets are lost" } else { "UDP again" };
         log::info!("relayed packets to {} use {how}", link.name);
     }
-    *link.fallback.0.lock() =
+    *link.sideband_fallback.0.lock() =
         State { is_blocked, is_checking: false, last_check: Some((probe_bytes, Instant::now())) };
 }

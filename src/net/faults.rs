@@ -19,7 +19,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use serde::{Deserialize, Serialize};
 
 use super::Net;
-use super::emulation::canonical;
+use super::emulation::canonical_address;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use delay::{DelayQueue, Packet};
@@ -69,26 +69,26 @@ struct State {
 /// Maps peers to their faults, and addresses to peers.
 #[derive(Default)]
 struct Table {
-    faults: BTreeMap<NodeId, LinkFault>,
-    peers: HashMap<SocketAddr, NodeId>,
+    fault_by_peer: BTreeMap<NodeId, LinkFault>,
+    peer_by_address: HashMap<SocketAddr, NodeId>,
 }
 
 impl Table {
     fn fault_at(&self, address: SocketAddr) -> Option<LinkFault> {
-        self.faults.get(self.peers.get(&canonical(address))?).copied()
+        self.fault_by_peer.get(self.peer_by_address.get(&canonical_address(address))?).copied()
     }
 
     fn record_address(&mut self, address: SocketAddr, peer: NodeId) {
-        if self.peers.len() >= ADDRESSES_MAX {
-            self.peers.retain(|_, peer| self.faults.contains_key(peer));
+        if self.peer_by_address.len() >= ADDRESSES_MAX {
+            self.peer_by_address.retain(|_, peer| self.fault_by_peer.contains_key(peer));
         }
-        if self.peers.len() >= ADDRESSES_MAX {
+        if self.peer_by_address.len() >= ADDRESSES_MAX {
             return;
         }
         // A peer without a data directory restarts at its address under a new id. Move its fault to that id.
-        let former = self.peers.insert(address, peer).filter(|former| *former != peer);
-        if let Some(fault) = former.and_then(|former| self.faults.remove(&former)) {
-            self.faults.entry(peer).or_insert(fault);
+        let former = self.peer_by_address.insert(address, peer).filter(|former| *former != peer);
+        if let Some(fault) = former.and_then(|former| self.fault_by_peer.remove(&former)) {
+            self.fault_by_peer.entry(peer).or_insert(fault);
         }
     }
 }
@@ -97,8 +97,8 @@ impl Faults {
     /// Records that a handshake found `peer` at `address`, and returns the peer's fault.
     pub(super) fn record_address(&self, address: SocketAddr, peer: NodeId) -> LinkFault {
         let table = &mut self.state.lock().table;
-        table.record_address(canonical(address), peer);
-        table.faults.get(&peer).copied().unwrap_or_default()
+        table.record_address(canonical_address(address), peer);
+        table.fault_by_peer.get(&peer).copied().unwrap_or_default()
     }
 
     /// Returns the fault of the peer at `address`, or the default (no fault) if there is none.
@@ -191,21 +191,23 @@ impl Faults {
         let State { table, outgoing, incoming } = &mut *self.state.lock();
         let latest_due = Instant::now() + fault.latency;
         for queue in [outgoing, incoming] {
-            queue.reschedule(|due, address| match table.peers.get(&canonical(address)) {
-                Some(owner) if *owner == peer => (!fault.cut).then_some(due.min(latest_due)),
-                _ => Some(due),
+            queue.reschedule(|due, address| {
+                match table.peer_by_address.get(&canonical_address(address)) {
+                    Some(owner) if *owner == peer => (!fault.cut).then_some(due.min(latest_due)),
+                    _ => Some(due),
+                }
             });
         }
         let former = if fault == LinkFault::default() {
-            table.faults.remove(&peer)
+            table.fault_by_peer.remove(&peer)
         } else {
-            table.faults.insert(peer, fault)
+            table.fault_by_peer.insert(peer, fault)
         };
         former.unwrap_or_default()
     }
 
     fn addresses_of(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<SocketAddr> {
-        let peers = &self.state.lock().table.peers;
+        let peers = &self.state.lock().table.peer_by_address;
         peers.iter().filter(|(_, peer)| is_wanted(**peer)).map(|(address, _)| *address).collect()
     }
 }
@@ -246,7 +248,14 @@ impl Net {
     /// The faults that are set, by peer id.
     pub(crate) fn faults(&self) -> Vec<(NodeId, LinkFault)> {
         let Some(faults) = &self.inner.faults else { return Vec::new() };
-        faults.state.lock().table.faults.iter().map(|(peer, fault)| (*peer, *fault)).collect()
+        faults
+            .state
+            .lock()
+            .table
+            .fault_by_peer
+            .iter()
+            .map(|(peer, fault)| (*peer, *fault))
+            .collect()
     }
 
     /// Starts or stops dropping every packet, in and out.

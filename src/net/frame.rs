@@ -29,7 +29,7 @@ pub(super) const STREAM_EXCHANGE: u8 = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
     pub(super) bytes: Bytes,
-    pub(super) last: bool,
+    pub(super) is_last: bool,
 }
 
 /// A frame's declared length exceeds the limit.
@@ -79,25 +79,25 @@ impl FrameReader {
     pub(super) fn next(&mut self) -> Result<Option<Frame>, FrameTooLong> {
         if self.partial.is_empty() {
             // The fast path: the chunk holds a whole frame, which is returned without copying.
-            if let Some((length, last)) = self.parse_header(&self.chunk)?
+            if let Some((length, is_last)) = self.parse_header(&self.chunk)?
                 && self.chunk.len() - FRAME_HEADER_BYTES >= length
             {
                 self.chunk.advance(FRAME_HEADER_BYTES);
-                return Ok(Some(Frame { bytes: self.chunk.split_to(length), last }));
+                return Ok(Some(Frame { bytes: self.chunk.split_to(length), is_last }));
             }
             self.move_to_partial(self.chunk.len());
             return Ok(None);
         }
         // Complete the header first, so that the length is checked before the payload is buffered.
         self.move_to_partial(FRAME_HEADER_BYTES.saturating_sub(self.partial.len()));
-        let Some((length, last)) = self.parse_header(&self.partial)? else { return Ok(None) };
+        let Some((length, is_last)) = self.parse_header(&self.partial)? else { return Ok(None) };
         self.move_to_partial(FRAME_HEADER_BYTES + length - self.partial.len());
         if self.partial.len() < FRAME_HEADER_BYTES + length {
             return Ok(None);
         }
         let mut bytes = std::mem::take(&mut self.partial).freeze();
         bytes.advance(FRAME_HEADER_BYTES);
-        Ok(Some(Frame { bytes, last }))
+        Ok(Some(Frame { bytes, is_last }))
     }
 
     /// Moves up to `count` bytes from the chunk to the partial frame.
@@ -130,7 +130,7 @@ pub(super) fn encode_frames(prefix: &[u8], frames: &mut Vec<Frame>, chunks: &mut
     buffer.extend_from_slice(prefix);
     for frame in frames.drain(..) {
         let length = u32::try_from(frame.bytes.len()).expect("frames are limited far below 2 GiB");
-        let header = if frame.last { length | LAST_FRAME_BIT } else { length };
+        let header = if frame.is_last { length | LAST_FRAME_BIT } else { length };
         buffer.extend_from_slice(&header.to_be_bytes());
         if frame.bytes.len() <= COPY_BYTES_MAX {
             buffer.extend_from_slice(&frame.bytes);
@@ -163,7 +163,7 @@ mod tests {
         ) {
             let frames: Vec<Frame> = contents
                 .into_iter()
-                .map(|(bytes, last)| Frame { bytes: bytes.into(), last })
+                .map(|(bytes, last)| Frame { bytes: bytes.into(), is_last: last })
                 .collect();
             let mut chunks = Vec::new();
             encode_frames(&[], &mut frames.clone(), &mut chunks);
@@ -219,7 +219,7 @@ mod tests {
     fn large_frames_are_not_copied() {
         let large = Bytes::from(vec![7; COPY_BYTES_MAX + 1]);
         let mut chunks = Vec::new();
-        let frame = |bytes: Bytes| Frame { bytes, last: false };
+        let frame = |bytes: Bytes| Frame { bytes, is_last: false };
         let mut frames = vec![frame(large.clone()), frame(Bytes::from_static(b"small"))];
         encode_frames(&[9], &mut frames, &mut chunks);
         assert_eq!(chunks.len(), 3);

@@ -34,7 +34,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::wire::level::Levels;
 
 /// The version of the hello and link format. The messages sent over a link are versioned separately, by wire level.
-const VERSION: u8 = 1;
+const HELLO_VERSION: u8 = 1;
 /// The wire level of 0.1.0, which links only with peers of exactly that level.
 const LEVEL_OF_0_1_0: u8 = 20;
 /// What to do when a peer runs 0.1.0.
@@ -111,7 +111,7 @@ pub enum RefusedReason {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CloseReason {
     pub(super) code: CloseCode,
-    pub(super) reason: String,
+    pub(super) message: String,
 }
 
 /// The application error codes of QUIC's close frame. The discriminants are the wire values.
@@ -144,7 +144,7 @@ pub(super) enum CloseCode {
     /// The sender ends the connection without refusing the peer, which may reconnect. Usually the peer has not answered
     /// for a while. Other causes are an injected cut, the loss of the link's relay, a non-member at a remembered
     /// address, and the end of a trial handshake (`trial.rs`).
-    Unanswered = 12,
+    MayReconnect = 12,
     /// Another node has the receiver's identity and has been running longer, so the receiver must shut down.
     YoungerDuplicate = 13,
 }
@@ -162,7 +162,7 @@ impl CloseCode {
         Self::Quarantined,
         Self::Busy,
         Self::Replaced,
-        Self::Unanswered,
+        Self::MayReconnect,
         Self::YoungerDuplicate,
     ];
 
@@ -182,7 +182,7 @@ impl CloseCode {
             | Self::AlreadyLinked
             | Self::SelfConnection
             | Self::Replaced
-            | Self::Unanswered => None,
+            | Self::MayReconnect => None,
             Self::DuplicateIdentity | Self::YoungerDuplicate => Some(RefusedReason::Clone),
             Self::Version => Some(RefusedReason::Version),
             Self::Cluster => Some(RefusedReason::Cluster),
@@ -195,8 +195,8 @@ impl CloseCode {
 }
 
 impl CloseReason {
-    pub(super) fn new(code: CloseCode, reason: impl Into<String>) -> Self {
-        Self { code, reason: reason.into() }
+    pub(super) fn new(code: CloseCode, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
     }
 
     /// Returns the reason for closing a connection whose hello timed out.
@@ -217,7 +217,7 @@ impl CloseReason {
     /// Whether this is a 0.1.0 peer's refusal of our wire level. That release's message has no upgrade advice, so this
     /// node adds it.
     fn is_from_0_1_0(&self) -> bool {
-        self.code == CloseCode::Version && self.reason.starts_with("wire version is 1.20 here")
+        self.code == CloseCode::Version && self.message.starts_with("wire version is 1.20 here")
     }
 }
 
@@ -226,7 +226,7 @@ impl Hello {
     pub(super) fn to_bytes(&self, level_min: u8) -> Bytes {
         let mut bytes = BytesMut::with_capacity(HELLO_BYTES_MAX).writer();
         bytes.get_mut().put_slice(&MAGIC);
-        bytes.get_mut().put_slice(&[VERSION, level_min]);
+        bytes.get_mut().put_slice(&[HELLO_VERSION, level_min]);
         rmp_serde::encode::write(&mut bytes, self)
             .and_then(|()| {
                 self.cluster_info
@@ -249,18 +249,19 @@ impl Hello {
             return Err(malformed("unrecognized header"));
         }
         let (version, rest) = rest.split_first_chunk().ok_or_else(|| malformed("too short"))?;
-        let [hello_version, peer_min] = *version;
-        if hello_version != VERSION {
-            let reason =
-                format!("handshake version is {VERSION} here, peer speaks {hello_version}");
+        let [peer_hello_version, peer_level_min] = *version;
+        if peer_hello_version != HELLO_VERSION {
+            let reason = format!(
+                "handshake version is {HELLO_VERSION} here, peer speaks {peer_hello_version}"
+            );
             return Err(CloseReason::new(
                 CloseCode::Version,
                 format!("{reason}: {UPGRADE_OLDER_ADVICE}"),
             ));
         }
         // Check the level before decoding, because the rest of a much newer hello may be unreadable.
-        if peer_min > our_levels.max {
-            return Err(CloseReason::level_too_low(peer_min, our_levels.max));
+        if peer_level_min > our_levels.max {
+            return Err(CloseReason::level_too_low(peer_level_min, our_levels.max));
         }
         let mut reader = rmp_serde::Deserializer::from_read_ref(rest);
         reader.set_max_depth(DEPTH_MAX);
@@ -274,12 +275,12 @@ impl Hello {
         if hello.extra.len() > HELLO_EXTRA_BYTES_MAX {
             return Err(malformed("its extra data is too long"));
         }
-        let peer_max = hello.level_max.unwrap_or(peer_min);
-        match our_levels.agree(Levels { min: peer_min, max: peer_max }) {
+        let peer_level_max = hello.level_max.unwrap_or(peer_level_min);
+        match our_levels.agree(Levels { min: peer_level_min, max: peer_level_max }) {
             Some(level) => Ok((hello, level)),
             None => Err(CloseReason::level_too_low(
-                our_levels.min.max(peer_min),
-                our_levels.max.min(peer_max),
+                our_levels.min.max(peer_level_min),
+                our_levels.max.min(peer_level_max),
             )),
         }
     }
@@ -447,9 +448,11 @@ impl fmt::Display for ConnectionEnd {
         match self {
             Self::ClosedLocally => f.write_str("closed by this node"),
             Self::ClosedByPeer(close_reason) if close_reason.is_from_0_1_0() => {
-                write!(f, "the peer said: {}; {RESTART_ALL_ADVICE}", close_reason.reason)
+                write!(f, "the peer said: {}; {RESTART_ALL_ADVICE}", close_reason.message)
             }
-            Self::ClosedByPeer(close_reason) => write!(f, "the peer said: {}", close_reason.reason),
+            Self::ClosedByPeer(close_reason) => {
+                write!(f, "the peer said: {}", close_reason.message)
+            }
             Self::Refused(_, message) => f.write_str(message),
             Self::Lost(message) => f.write_str(message),
         }
@@ -569,7 +572,7 @@ mod tests {
         assert_eq!(close_reason.code, CloseCode::Version);
         assert_eq!(close_reason, CloseReason::level_too_low(9, 7));
         let close_reason = hello().check_cluster_name("red").unwrap_err();
-        assert_eq!(close_reason.reason, "cluster is 'red' here, peer says 'blue'");
+        assert_eq!(close_reason.message, "cluster is 'red' here, peer says 'blue'");
     }
 
     #[test]
@@ -591,7 +594,7 @@ mod tests {
         let ours = Hello::from_bytes(theirs, Levels::BUILD).unwrap_err();
         let theirs = "wire version is 1.20 here, peer speaks 1.21";
         let theirs = ConnectionEnd::ClosedByPeer(CloseReason::new(CloseCode::Version, theirs));
-        for text in [ours.reason, theirs.to_string()] {
+        for text in [ours.message, theirs.to_string()] {
             assert!(text.ends_with("stop all nodes, upgrade, start them again"), "{text}");
         }
     }

@@ -81,7 +81,7 @@ pub enum IdentityError {
     /// Users other than the owner may read or write the file.
     #[error(
         "the secret file {} is {}; run {}, and if anybody else may have read it, make a new secret",
-        path.display(), advice::exposure(*mode), advice::make_private(path)
+        path.display(), advice::describe_exposure(*mode), advice::make_private(path)
     )]
     Permissions {
         /// The file.
@@ -203,11 +203,11 @@ impl Secret {
         let mut params = rcgen::CertificateParams::new(Vec::<String>::new())?;
         // Each authority has a distinct name, so that another cluster's certificate fails with "unknown issuer" rather
         // than "bad signature".
-        let fingerprint = HEX.encode(&sha256(rcgen::PublicKeyData::der_bytes(&key))[..8]);
+        let key_hash = HEX.encode(&sha256(rcgen::PublicKeyData::der_bytes(&key))[..8]);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params
             .distinguished_name
-            .push(rcgen::DnType::CommonName, format!("quorumor cluster {fingerprint}"));
+            .push(rcgen::DnType::CommonName, format!("quorumor cluster {key_hash}"));
         // Allow one intermediate certificate, for a rotation.
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(1));
         params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
@@ -486,11 +486,11 @@ fn parse_secret(text: &str) -> Result<Secret, &'static str> {
         "it does not begin with `quorumor-secret-1:`"
     })?;
     let bytes = HEX.decode(digits.as_bytes()).map_err(|_| "it is not hexadecimal")?;
-    let (secret, sum) = bytes.split_first_chunk::<32>().ok_or("it is too short")?;
-    if sum.len() != CHECKSUM_BYTES {
+    let (secret, given_checksum) = bytes.split_first_chunk::<32>().ok_or("it is too short")?;
+    if given_checksum.len() != CHECKSUM_BYTES {
         return Err("it is of the wrong length");
     }
-    if sum != checksum(secret) {
+    if given_checksum != checksum(secret) {
         return Err("its checksum is wrong: a digit was changed or left out");
     }
     Ok(Secret(*secret))

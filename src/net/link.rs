@@ -100,9 +100,9 @@ pub(super) struct Link {
     /// The wire level agreed in the handshake.
     pub(super) level: u8,
     /// When the link came up.
-    pub(super) since: Instant,
+    pub(super) up_since: Instant,
     /// The peer's uptime at the handshake.
-    uptime: Duration,
+    peer_uptime_at_handshake: Duration,
     pub(super) connection: Connection,
     /// The peer's own address, even if the link is relayed.
     pub(super) address: SocketAddr,
@@ -113,19 +113,19 @@ pub(super) struct Link {
     /// The keys that authenticate sideband packets; `None` below wire level 24.
     sideband_keys: Option<Keys>,
     /// The echo requests that were sent in the sideband and await their reply.
-    pub(super) probes: Probes,
+    pub(super) pending_probes: Probes,
     /// Whether the network blocks the sideband, so that relayed packets must use the relay exchange instead.
-    pub(super) fallback: Fallback,
+    pub(super) sideband_fallback: Fallback,
     socket: Weak<Socket>,
     handler: Handler,
     phase: Mutex<LinkPhase>,
-    push: Queue,
+    push_queue: Queue,
     /// The queues of the open exchanges, by exchange id.
-    exchanges: Mutex<HashMap<u64, Arc<Queue>>>,
+    exchange_queues: Mutex<HashMap<u64, Arc<Queue>>>,
     /// Bytes in all exchange queues together.
-    exchange_bytes: AtomicUsize,
+    exchange_queue_bytes: AtomicUsize,
     /// Bytes of incomplete frames on all streams together.
-    partial_bytes: AtomicUsize,
+    partial_frame_bytes: AtomicUsize,
     /// The reason that this node gave, if it closed the link.
     local_close_reason: OnceLock<String>,
     frames_sent: AtomicU64,
@@ -139,11 +139,11 @@ pub(super) struct Link {
     /// The delays that injected faults at either end add to the round trip.
     pub(super) fault_delays: AnnouncedDelays,
     /// The measurements of the connection's congestion controller.
-    monitor: Arc<CongestionMonitor>,
+    congestion_monitor: Arc<CongestionMonitor>,
     /// The connection's counters at the last `take_reading`: packets sent, packets lost, bytes sent, bytes received.
     last_counters: Mutex<[u64; 4]>,
     /// The packets that QUIC has declared lost, but that may only have been reordered.
-    suspects: Mutex<Suspects>,
+    suspect_packets: Mutex<Suspects>,
     /// The server's estimate of the link's round trip, once the server has supplied one.
     pub(super) round_trip_estimate: Mutex<Option<Duration>>,
 }
@@ -176,7 +176,7 @@ struct QueueState {
     bytes: usize,
     /// Whether the queue is closed to new frames. The stream is finished once the queue has drained.
     is_closed: bool,
-    writer: Option<Waker>,
+    writer_waker: Option<Waker>,
 }
 
 impl Queue {
@@ -186,18 +186,18 @@ impl Queue {
 
     /// Queues a frame, and returns whether it did. Refuses the frame if the queue is closed or would exceed
     /// `bytes_max`, except that an empty queue takes a frame of any size. An exchange's last frame closes the queue.
-    fn put(&self, frame: Frame, bytes_max: usize) -> bool {
+    fn try_push(&self, frame: Frame, bytes_max: usize) -> bool {
         let mut state = self.state.lock();
         let bytes_after = state.bytes + frame.bytes.len();
         if state.is_closed || (bytes_after > bytes_max && state.bytes > 0) {
             return false;
         }
         state.bytes = bytes_after;
-        state.is_closed = frame.last;
+        state.is_closed = frame.is_last;
         state.frames.push_back(frame);
-        let writer = state.writer.take();
+        let writer_waker = state.writer_waker.take();
         drop(state);
-        if let Some(writer) = writer {
+        if let Some(writer) = writer_waker {
             writer.wake();
         }
         true
@@ -207,9 +207,9 @@ impl Queue {
     fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        let writer = state.writer.take();
+        let writer_waker = state.writer_waker.take();
         drop(state);
-        if let Some(writer) = writer {
+        if let Some(writer) = writer_waker {
             writer.wake();
         }
     }
@@ -220,7 +220,7 @@ impl Queue {
         poll_fn(|cx| {
             let mut state = self.state.lock();
             if state.frames.is_empty() && !state.is_closed {
-                state.writer = Some(cx.waker().clone());
+                state.writer_waker = Some(cx.waker().clone());
                 return Poll::Pending;
             }
             let mut batch_bytes = 0;
@@ -252,9 +252,9 @@ impl Link {
             name: peer_hello.hello.name.clone(),
             run_id,
             level: peer_hello.level,
-            since: net.now(),
-            uptime,
-            address: net.real_address(connection.remote_address()),
+            up_since: net.now(),
+            peer_uptime_at_handshake: uptime,
+            address: net.peer_address_behind(connection.remote_address()),
             route: net.inner.tunnels.route(connection.remote_address()),
             sideband_addresses: Addresses {
                 remote: connection.remote_address(),
@@ -263,22 +263,22 @@ impl Link {
             // The sideband exists from wire level 24.
             sideband_keys: Keys::derive(&connection, net.node_id(), peer)
                 .filter(|_| peer_hello.level >= LEVEL_24),
-            probes: Probes::new(net.node_id()),
-            fallback: Fallback::default(),
+            pending_probes: Probes::new(net.node_id()),
+            sideband_fallback: Fallback::default(),
             socket: net.inner.socket.clone(),
             outage: Outage::default(),
             fault_delays: AnnouncedDelays::default(),
-            monitor: CongestionMonitor::of(&connection),
+            congestion_monitor: CongestionMonitor::of(&connection),
             last_counters: Mutex::default(),
-            suspects: Mutex::default(),
+            suspect_packets: Mutex::default(),
             round_trip_estimate: Mutex::default(),
             connection,
             handler,
             phase: Mutex::new(LinkPhase::New),
-            push: Queue::default(),
-            exchanges: Mutex::new(HashMap::new()),
-            exchange_bytes: AtomicUsize::new(0),
-            partial_bytes: AtomicUsize::new(0),
+            push_queue: Queue::default(),
+            exchange_queues: Mutex::new(HashMap::new()),
+            exchange_queue_bytes: AtomicUsize::new(0),
+            partial_frame_bytes: AtomicUsize::new(0),
             local_close_reason: OnceLock::new(),
             frames_sent: AtomicU64::new(0),
             writer_count: AtomicUsize::new(0),
@@ -288,12 +288,12 @@ impl Link {
     }
 
     /// Returns the number of direct links on the path to the peer.
-    pub(super) fn hops(&self) -> u8 {
+    pub(super) fn hop_count(&self) -> u8 {
         self.route.as_ref().map_or(1, |route| route.to.hops)
     }
 
     /// Returns the first relay on the path, or `None` if the link is direct.
-    pub(super) fn relay(&self) -> Option<NodeId> {
+    pub(super) fn first_relay(&self) -> Option<NodeId> {
         self.route.as_ref().map(|route| route.relay)
     }
 
@@ -302,7 +302,7 @@ impl Link {
         let estimate = *self.round_trip_estimate.lock();
         // Until there is an estimate, use QUIC's minimum round trip, which the handshake has measured.
         PathCost {
-            hops: self.hops(),
+            hops: self.hop_count(),
             round_trip: estimate.unwrap_or_else(|| self.connection.min_rtt()),
         }
     }
@@ -314,7 +314,7 @@ impl Link {
     /// Sends a sideband packet to one of the peer's addresses. Does nothing if the link has no sideband.
     pub(super) fn send_sideband(&self, to: Addresses, packet: Packet<'_>) {
         if let (Some(keys), Some(socket)) = (&self.sideband_keys, self.socket.upgrade()) {
-            socket.send_to(to, &keys.seal(packet));
+            socket.send_sideband(to, &keys.seal(packet));
         }
     }
 
@@ -340,7 +340,7 @@ impl Link {
     ///
     /// QUIC also declares a packet lost if it was merely reordered. From wire level 29, such packets are therefore
     /// reported only as `suspect_packets`, and the peer is asked how many are really missing (`loss.rs`). A later call
-    /// reports its answer as `lost_share`, the fraction of the suspects that was lost.
+    /// reports its answer as `confirmed_lost_share`, the fraction of the suspects that was lost.
     pub(super) fn take_reading(&self) -> Reading {
         let stats = self.connection.stats();
         let counters = [
@@ -352,14 +352,19 @@ impl Link {
         let before = std::mem::replace(&mut *self.last_counters.lock(), counters);
         let [sent_packets, lost_packets, sent_bytes, received_bytes] =
             [0, 1, 2, 3].map(|index| counters[index].saturating_sub(before[index]));
-        let sample = self.monitor.take_min_round_trip();
-        let reading =
-            Reading { sample, sent_packets, sent_bytes, received_bytes, ..Reading::default() };
+        let min_round_trip = self.congestion_monitor.take_min_round_trip();
+        let reading = Reading {
+            sample: min_round_trip,
+            sent_packets,
+            sent_bytes,
+            received_bytes,
+            ..Reading::default()
+        };
         if self.level < LEVEL_29 {
             return Reading { lost_packets, ..reading };
         }
-        let mut suspects = self.suspects.lock();
-        let lost_share = suspects.resolve();
+        let mut suspects = self.suspect_packets.lock();
+        let confirmed_lost_share = suspects.resolve();
         suspects.add(lost_packets);
         if !suspects.is_empty() {
             // Tell the peer how many packets it should have received. Leave out the lost packets of QUIC's MTU
@@ -367,7 +372,7 @@ impl Link {
             let sent = stats.udp_tx.datagrams.saturating_sub(stats.path.lost_plpmtud_probes);
             self.send_datagram(PacketCount::Sent(sent.cast_signed()).encode());
         }
-        Reading { suspect_packets: lost_packets, lost_share, ..reading }
+        Reading { suspect_packets: lost_packets, confirmed_lost_share, ..reading }
     }
 
     /// Answers the peer's query about missing packets, or records its answer to ours.
@@ -378,13 +383,16 @@ impl Link {
                     sent.saturating_sub_unsigned(self.connection.stats().udp_rx.datagrams);
                 self.send_datagram(PacketCount::Missing(missing).encode());
             }
-            PacketCount::Missing(missing) => self.suspects.lock().on_answer(missing),
+            PacketCount::Missing(missing) => self.suspect_packets.lock().on_answer(missing),
         }
     }
 
     /// Returns the peer's current uptime and its run id.
     pub(super) fn run_info(&self) -> RunInfo {
-        RunInfo { uptime: self.uptime.saturating_add(self.since.elapsed()), run_id: self.run_id }
+        RunInfo {
+            uptime: self.peer_uptime_at_handshake.saturating_add(self.up_since.elapsed()),
+            run_id: self.run_id,
+        }
     }
 
     /// Emits `Up` and spawns the link's tasks. `to_peer` and `from_peer` are the push streams, on which the hellos
@@ -404,7 +412,7 @@ impl Link {
             }
             *phase = LinkPhase::Up;
             for id in LONG_LIVED_EXCHANGES {
-                let mut exchanges = self.exchanges.lock();
+                let mut exchanges = self.exchange_queues.lock();
                 exchanges.entry(id).or_insert_with(|| self.start_writer(id, Queue::default()));
             }
             let via = if self.route.is_some() { ", through another member" } else { "" };
@@ -422,8 +430,8 @@ impl Link {
             log::debug!("no priority for pushes to {}: {error}", self.name);
         }
         reader.set_frame_bytes_max(net.limits().push_frame_bytes_max);
-        // An `unguarded` handle does not keep the node open, so these tasks do not prevent its shutdown.
-        let (link, task_net) = (Arc::clone(self), net.unguarded());
+        // An `non_owning` handle does not keep the node open, so these tasks do not prevent its shutdown.
+        let (link, task_net) = (Arc::clone(self), net.non_owning());
         driver::spawn(async move {
             // The push stream lives as long as the link. A peer that finishes it is shutting down, and waits for this
             // node to read the rest and close the connection.
@@ -436,18 +444,19 @@ impl Link {
         });
         let link = Arc::clone(self);
         driver::spawn(async move { link.write_pushes(to_peer).await });
-        let (link, task_net) = (Arc::clone(self), net.unguarded());
+        let (link, task_net) = (Arc::clone(self), net.non_owning());
         driver::spawn(async move { link.read_datagrams(&task_net).await });
-        let (link, net) = (Arc::clone(self), net.unguarded());
+        let (link, net) = (Arc::clone(self), net.non_owning());
         driver::spawn(async move {
-            let upkeep = future::or(net.monitor_outages(&link), link.keep_announcing(&net));
+            let upkeep =
+                future::or(net.monitor_outages(&link), link.keep_announcing_fault_delay(&net));
             future::or(Arc::clone(&link).accept_exchanges(&net), upkeep).await;
         });
     }
 
     /// If an injected fault at this node adds latency, keeps telling the peer how much it adds to the round trip, so
     /// that the peer lengthens its timeouts. Never returns.
-    async fn keep_announcing(&self, net: &Net) {
+    async fn keep_announcing_fault_delay(&self, net: &Net) {
         let Some(faults) = &net.inner.faults else { return future::pending().await };
         loop {
             self.fault_delays
@@ -460,11 +469,16 @@ impl Link {
     /// handler.
     pub(super) fn close(&self, close_reason: &CloseReason) {
         if close_reason.code == CloseCode::Malformed {
-            log::warn!("link to {} at {} broken: {}", self.name, self.address, close_reason.reason);
+            log::warn!(
+                "link to {} at {} broken: {}",
+                self.name,
+                self.address,
+                close_reason.message
+            );
         }
         // Only the first reason is kept.
-        self.local_close_reason.set(close_reason.reason.clone()).ok();
-        self.connection.close(close_reason.code.number(), close_reason.reason.as_bytes());
+        self.local_close_reason.set(close_reason.message.clone()).ok();
+        self.connection.close(close_reason.code.number(), close_reason.message.as_bytes());
     }
 
     /// Emits `Down` if the link was ever up, and closes its queues.
@@ -484,8 +498,8 @@ impl Link {
             (self.handler)(net, NetEvent::Down { peer: self.peer, reason });
         }
         drop(phase);
-        self.push.close();
-        for queue in self.exchanges.lock().drain().map(|(_, queue)| queue) {
+        self.push_queue.close();
+        for queue in self.exchange_queues.lock().drain().map(|(_, queue)| queue) {
             queue.close();
         }
     }
@@ -493,10 +507,12 @@ impl Link {
     /// Puts a frame into its queue.
     pub(super) fn send(self: &Arc<Self>, net: &Net, lane: Lane, bytes: Bytes) -> Sent {
         let limits = net.limits();
-        let queued = match lane {
+        let is_queued = match lane {
             Lane::Push => {
                 bytes.len() <= limits.push_frame_bytes_max
-                    && self.push.put(Frame { bytes, last: false }, limits.push_queue_bytes_max)
+                    && self
+                        .push_queue
+                        .try_push(Frame { bytes, is_last: false }, limits.push_queue_bytes_max)
             }
             Lane::Exchange { id, last } => {
                 let this_exchange_bytes_max = usize::MAX;
@@ -504,12 +520,12 @@ impl Link {
                     && self.enqueue_within_limits(
                         limits.exchange_queue_bytes_max,
                         id,
-                        Frame { bytes, last },
+                        Frame { bytes, is_last: last },
                         this_exchange_bytes_max,
                     )
             }
             Lane::Talk => {
-                let frame = Frame { bytes, last: false };
+                let frame = Frame { bytes, is_last: false };
                 frame.bytes.len() <= limits.push_frame_bytes_max
                     && self.enqueue_within_limits(
                         limits.exchange_queue_bytes_max,
@@ -520,7 +536,7 @@ impl Link {
             }
             Lane::Datagram => self.send_datagram(bytes),
         };
-        if !queued {
+        if !is_queued {
             return Sent::QueueFull;
         }
         self.frames_sent.fetch_add(1, Ordering::Relaxed);
@@ -529,11 +545,11 @@ impl Link {
 
     /// Queues a frame in the relay exchange, and returns whether there was room. Only `RELAY_QUEUE_BYTES_MAX` applies,
     /// and not the limit for all exchanges together.
-    pub(super) fn send_relayed(self: &Arc<Self>, bytes: Bytes) -> bool {
+    pub(super) fn send_in_relay_exchange(self: &Arc<Self>, bytes: Bytes) -> bool {
         self.enqueue_within_limits(
             usize::MAX,
             RELAY_EXCHANGE,
-            Frame { bytes, last: false },
+            Frame { bytes, is_last: false },
             RELAY_QUEUE_BYTES_MAX,
         )
     }
@@ -558,26 +574,26 @@ impl Link {
     ) -> bool {
         let length = frame.bytes.len();
         // Count the bytes before queueing, because the writer may subtract them immediately afterwards.
-        let queued_bytes = self.exchange_bytes.fetch_add(length, Ordering::Relaxed);
+        let queued_bytes = self.exchange_queue_bytes.fetch_add(length, Ordering::Relaxed);
         let fits = queued_bytes == 0 || queued_bytes + length <= all_exchanges_bytes_max;
-        let queued = fits && self.enqueue_in_exchange(id, frame, this_exchange_bytes_max);
-        if !queued {
-            self.exchange_bytes.fetch_sub(length, Ordering::Relaxed);
+        let is_queued = fits && self.enqueue_in_exchange(id, frame, this_exchange_bytes_max);
+        if !is_queued {
+            self.exchange_queue_bytes.fetch_sub(length, Ordering::Relaxed);
         }
-        queued
+        is_queued
     }
 
     /// Adds a frame to its exchange. The first frame opens the exchange, and the last one ends it. Returns `false` if
     /// the queue would exceed `bytes_max` or too many exchanges are open.
     fn enqueue_in_exchange(self: &Arc<Self>, id: u64, frame: Frame, bytes_max: usize) -> bool {
-        let last = frame.last;
-        let mut exchanges = self.exchanges.lock();
+        let is_last = frame.is_last;
+        let mut exchanges = self.exchange_queues.lock();
         if let Some(queue) = exchanges.get(&id) {
-            let queued = queue.put(frame, bytes_max);
-            if last {
+            let is_queued = queue.try_push(frame, bytes_max);
+            if is_last {
                 exchanges.remove(&id);
             }
-            return queued;
+            return is_queued;
         }
         let writer_count = self.writer_count.load(Ordering::Relaxed);
         let is_at_limit = exchanges.len() >= EXCHANGES_MAX + LONG_LIVED_EXCHANGES.len()
@@ -586,9 +602,9 @@ impl Link {
             return false;
         }
         let queue = Queue::default();
-        queue.put(frame, usize::MAX);
+        queue.try_push(frame, usize::MAX);
         let queue = self.start_writer(id, queue);
-        if !last {
+        if !is_last {
             exchanges.insert(id, queue);
         }
         true
@@ -598,9 +614,9 @@ impl Link {
     fn start_writer(self: &Arc<Self>, id: u64, queue: Queue) -> Arc<Queue> {
         self.writer_count.fetch_add(1, Ordering::Relaxed);
         let queue = Arc::new(queue);
-        let (link, frames) = (Arc::clone(self), Arc::clone(&queue));
+        let (link, writer_queue) = (Arc::clone(self), Arc::clone(&queue));
         let writer = async move {
-            Arc::clone(&link).write_exchange(id, &frames).await;
+            Arc::clone(&link).write_exchange(id, &writer_queue).await;
             link.writer_count.fetch_sub(1, Ordering::Relaxed);
         };
         // Any thread may run a *portable* task. So a thread that sends an urgent frame may run its writer itself,
@@ -616,7 +632,7 @@ impl Link {
     async fn write_pushes(self: Arc<Self>, mut stream: SendStream) {
         let (mut frames, mut chunks) = (Vec::new(), Vec::new());
         loop {
-            self.push.take_batch(&mut frames).await;
+            self.push_queue.take_batch(&mut frames).await;
             if frames.is_empty() {
                 break;
             }
@@ -666,7 +682,7 @@ impl Link {
             // `take` leaves the header empty, so only the first batch has it.
             frame::encode_frames(std::mem::take(&mut header), &mut frames, &mut chunks);
             let written = stream.write_all_chunks(&mut chunks).await;
-            self.exchange_bytes.fetch_sub(batch_bytes, Ordering::Relaxed);
+            self.exchange_queue_bytes.fetch_sub(batch_bytes, Ordering::Relaxed);
             if written.is_err() {
                 break;
             }
@@ -680,11 +696,11 @@ impl Link {
     /// Removes an exchange whose writer has stopped, and subtracts its unwritten bytes from the link's total.
     fn remove_exchange(&self, id: u64, queue: &Arc<Queue>) {
         queue.close();
-        let mut exchanges = self.exchanges.lock();
+        let mut exchanges = self.exchange_queues.lock();
         if exchanges.get(&id).is_some_and(|known| Arc::ptr_eq(known, queue)) {
             exchanges.remove(&id);
         }
-        self.exchange_bytes.fetch_sub(queue.bytes(), Ordering::Relaxed);
+        self.exchange_queue_bytes.fetch_sub(queue.bytes(), Ordering::Relaxed);
     }
 
     /// Spawns a reader for each exchange that the peer opens. When the connection ends, reports the link as lost.
@@ -692,7 +708,7 @@ impl Link {
         let error = loop {
             match self.connection.accept_uni().await {
                 Ok(stream) => {
-                    let (link, net) = (Arc::clone(&self), net.unguarded());
+                    let (link, net) = (Arc::clone(&self), net.non_owning());
                     driver::spawn(async move { link.read_exchange(&net, stream).await });
                 }
                 Err(error) => break error,
@@ -728,13 +744,13 @@ impl Link {
     }
 
     fn record_receive(&self) {
-        let nanos = u64::try_from(self.since.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        let nanos = u64::try_from(self.up_since.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.last_received_nanos.store(nanos, Ordering::Relaxed);
     }
 
     /// When something was last read from the peer.
     pub(super) fn last_received_at(&self) -> Instant {
-        self.since + Duration::from_nanos(self.last_received_nanos.load(Ordering::Relaxed))
+        self.up_since + Duration::from_nanos(self.last_received_nanos.load(Ordering::Relaxed))
     }
 
     /// Reads the stream of an exchange that the peer has opened. Closes the link if the peer violates the protocol.
@@ -755,7 +771,7 @@ impl Link {
         }
     }
 
-    /// Reads frames and hands them to the handler until the stream or the connection ends. `exchange` is the id of the
+    /// Reads frames and hands them to the handler until the stream or the connection ends. `exchange_id` is the id of the
     /// stream's exchange, or `None` for the push stream.
     ///
     /// # Errors
@@ -765,13 +781,13 @@ impl Link {
         net: &Net,
         stream: &mut RecvStream,
         reader: &mut FrameReader,
-        exchange: Option<u64>,
+        exchange_id: Option<u64>,
     ) -> Result<ReadEnd, CloseReason> {
         let mut chunks: [Bytes; CHUNKS_PER_READ] = std::array::from_fn(|_| Bytes::new());
-        let mut partial = PartialFrameGuard { link_total: &self.partial_bytes, bytes: 0 };
+        let mut partial = PartialFrameGuard { link_total: &self.partial_frame_bytes, bytes: 0 };
         let mut bytes_since_yield = 0;
         loop {
-            if !self.dispatch_frames(net, reader, exchange)? {
+            if !self.dispatch_frames(net, reader, exchange_id)? {
                 return Ok(ReadEnd::Interrupted);
             }
             partial.update(reader.partial_bytes(), net.limits().receive_bytes_max)?;
@@ -789,7 +805,7 @@ impl Link {
             for chunk in chunks.iter_mut().take(count) {
                 bytes_since_yield += chunk.len();
                 reader.feed(std::mem::take(chunk));
-                if !self.dispatch_frames(net, reader, exchange)? {
+                if !self.dispatch_frames(net, reader, exchange_id)? {
                     return Ok(ReadEnd::Interrupted);
                 }
             }
@@ -805,21 +821,21 @@ impl Link {
         &self,
         net: &Net,
         reader: &mut FrameReader,
-        exchange: Option<u64>,
+        exchange_id: Option<u64>,
     ) -> Result<bool, CloseReason> {
         loop {
             let frame = reader
                 .next()
                 .map_err(|error| CloseReason::new(CloseCode::Malformed, error.to_string()))?;
             let Some(frame) = frame else { return Ok(true) };
-            let lane = match exchange {
+            let lane = match exchange_id {
                 None => Lane::Push,
                 // From wire level 23, this exchange belongs to `relay.rs`, and the handler does not see it.
                 Some(RELAY_EXCHANGE) if self.level >= LEVEL_23 => {
-                    net.receive_relayed(self.peer, &frame.bytes);
+                    net.on_relay_exchange_frame(self.peer, &frame.bytes);
                     continue;
                 }
-                Some(id) => Lane::Exchange { id, last: frame.last },
+                Some(id) => Lane::Exchange { id, last: frame.is_last },
             };
             let phase = self.phase.lock();
             if *phase != LinkPhase::Up {
@@ -832,11 +848,11 @@ impl Link {
 
     /// Starts a graceful close: the push queue drains, and the peer then closes the connection.
     pub(super) fn begin_graceful_close(&self) {
-        self.push.close();
+        self.push_queue.close();
     }
 
     /// Opens our push stream and writes our hello to it as its first frame.
-    pub(super) async fn open_push(
+    pub(super) async fn open_push_stream(
         connection: &Connection,
         hello: Bytes,
     ) -> Result<SendStream, quinn::ConnectionError> {
@@ -844,7 +860,7 @@ impl Link {
         let mut chunks = Vec::new();
         frame::encode_frames(
             &[STREAM_PUSH],
-            &mut vec![Frame { bytes: hello, last: false }],
+            &mut vec![Frame { bytes: hello, is_last: false }],
             &mut chunks,
         );
         match stream.write_all_chunks(&mut chunks).await {
@@ -861,7 +877,7 @@ impl Link {
             name: self.name.clone(),
             address: self.address,
             round_trip: stats.path.rtt,
-            since: self.since,
+            since: self.up_since,
             sent: super::DatagramCount {
                 datagrams: stats.udp_tx.datagrams,
                 bytes: stats.udp_tx.bytes,
@@ -873,8 +889,8 @@ impl Link {
             lost_datagrams: stats.path.lost_packets,
             frames_sent: self.frames_sent.load(Ordering::Relaxed),
             frames_received: self.frames_received.load(Ordering::Relaxed),
-            push_queue_bytes: self.push.bytes(),
-            exchange_queue_bytes: self.exchange_bytes.load(Ordering::Relaxed),
+            push_queue_bytes: self.push_queue.bytes(),
+            exchange_queue_bytes: self.exchange_queue_bytes.load(Ordering::Relaxed),
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::protocol::id::NodeId;
 impl Net {
     /// Admits a link on the node with the larger id. The peer has already decided to keep this link, so it replaces any
     /// other link to that peer.
-    pub(super) fn admit(&self, link: &Arc<Link>) -> Result<(), CloseReason> {
+    pub(super) fn admit_replacing(&self, link: &Arc<Link>) -> Result<(), CloseReason> {
         self.insert_link(self.inner.links.write(), link)
     }
 
@@ -45,14 +45,17 @@ impl Net {
             let is_alive = old.connection.close_reason().is_none() && old.run_id == link.run_id;
             // The peer counts the old link as up only once our answering hello has arrived. Until then, its report of
             // no link does not mean that the old link is dead.
-            let hello_in_flight = old.since.elapsed() < hello_timeout(old.round_trip());
-            let old_works =
-                is_alive && (peer_reports_link || hello_in_flight) && !old.outage.is_stalled();
-            let is_other_path = old.address != link.address || old.relay() != link.relay();
+            let may_hello_be_in_flight = old.up_since.elapsed() < hello_timeout(old.round_trip());
+            let old_works = is_alive
+                && (peer_reports_link || may_hello_be_in_flight)
+                && !old.outage.is_stalled();
+            let is_other_path =
+                old.address != link.address || old.first_relay() != link.first_relay();
             // If the links differ in their hop counts, their costs can always be compared. Otherwise the round trips
             // decide, but only if the paths differ and the old link is past its handshake. A link's first round trips
             // measure the handshake's work more than its path.
-            let is_comparable = old.hops() != link.hops() || (!hello_in_flight && is_other_path);
+            let is_comparable =
+                old.hop_count() != link.hop_count() || (!may_hello_be_in_flight && is_other_path);
             if old_works && !(is_comparable && link.path_cost().beats(old.path_cost())) {
                 return Ok(false);
             }
@@ -61,7 +64,7 @@ impl Net {
     }
 
     /// The wire level of the link to `peer`.
-    pub(crate) fn level(&self, peer: NodeId) -> Option<u8> {
+    pub(crate) fn link_level(&self, peer: NodeId) -> Option<u8> {
         self.inner.links.read().get(&peer).map(|link| link.level)
     }
 
@@ -74,7 +77,7 @@ impl Net {
     }
 
     /// The peers whose links have at least this wire level, in ascending order.
-    pub(crate) fn peers_speaking(&self, level: u8) -> Vec<NodeId> {
+    pub(crate) fn peers_with_level_at_least(&self, level: u8) -> Vec<NodeId> {
         let links = self.inner.links.read();
         let mut peers: Vec<_> =
             links.values().filter(|link| link.level >= level).map(|link| link.peer).collect();

@@ -21,7 +21,7 @@ use quinn::{Connection, ConnectionError, Incoming, SendStream, TransportErrorCod
 use rustls::pki_types::CertificateDer;
 
 use super::driver;
-use super::emulation::canonical;
+use super::emulation::canonical_address;
 use super::frame::{FrameReader, STREAM_PUSH};
 use super::hello::{
     CloseCode, CloseReason, ConnectionEnd, HELLO_BYTES_MAX, Hello, PeerHello, RefusedReason,
@@ -71,7 +71,7 @@ pub(super) enum ConnectOutcome {
     /// Another link to this peer exists, or is about to come up.
     AlreadyLinked(NodeId),
     /// The node connected to itself, or began to shut down during the handshake.
-    SelfConnection,
+    SelfOrShuttingDown,
     /// One side refused the other. The refusal has been counted and reported.
     Refused,
     /// The address did not answer.
@@ -112,11 +112,11 @@ impl Net {
     }
 
     async fn accept_all(&self, endpoint: &quinn::Endpoint) {
-        let handshakes = Arc::new(AtomicUsize::new(0));
+        let handshake_count = Arc::new(AtomicUsize::new(0));
         while let Some(incoming) = endpoint.accept().await {
-            let pending_handshakes = handshakes.load(Ordering::Relaxed);
+            let pending_handshakes = handshake_count.load(Ordering::Relaxed);
             if pending_handshakes >= HANDSHAKES_MAX {
-                let address = canonical(incoming.remote_address());
+                let address = canonical_address(incoming.remote_address());
                 incoming.refuse();
                 self.report_refusal(
                     address,
@@ -128,13 +128,13 @@ impl Net {
                 // This cannot fail, because `may_retry` returned true.
                 incoming.retry().ok();
             } else {
-                // An `unguarded` handle does not keep the node open.
-                let (net, handshakes) = (self.unguarded(), Arc::clone(&handshakes));
-                handshakes.fetch_add(1, Ordering::Relaxed);
+                // An `non_owning` handle does not keep the node open.
+                let (net, handshake_count) = (self.non_owning(), Arc::clone(&handshake_count));
+                handshake_count.fetch_add(1, Ordering::Relaxed);
                 driver::spawn(async move {
-                    let address = canonical(incoming.remote_address());
+                    let address = canonical_address(incoming.remote_address());
                     let outcome = net.accept_connection(incoming).await;
-                    handshakes.fetch_sub(1, Ordering::Relaxed);
+                    handshake_count.fetch_sub(1, Ordering::Relaxed);
                     log::debug!("{address} connected: {outcome:?}");
                 });
             }
@@ -142,7 +142,7 @@ impl Net {
     }
 
     async fn accept_connection(&self, incoming: Incoming) -> ConnectOutcome {
-        let address = canonical(incoming.remote_address());
+        let address = canonical_address(incoming.remote_address());
         let server = Arc::clone(&self.connection_config(address).server);
         let connecting = match incoming.accept_with(server) {
             Ok(connecting) => connecting,
@@ -171,7 +171,7 @@ impl Net {
         connection: Connection,
         direction: Direction,
     ) -> ConnectOutcome {
-        let address = canonical(connection.remote_address());
+        let address = canonical_address(connection.remote_address());
         let result = future::or(self.exchange_hellos(&connection, direction), async {
             self.pause(hello_timeout(connection.min_rtt())).await;
             Err(CloseReason::no_hello().into())
@@ -193,15 +193,15 @@ impl Net {
                 _ => self.on_connect_error(address, peer, &error),
             },
             Err(HelloError::Rejected(close_reason)) => {
-                connection.close(close_reason.code.number(), close_reason.reason.as_bytes());
+                connection.close(close_reason.code.number(), close_reason.message.as_bytes());
                 match close_reason.code.refused_reason() {
                     Some(reason) => {
-                        self.report_refusal(address, peer, reason, &close_reason.reason);
+                        self.report_refusal(address, peer, reason, &close_reason.message);
                         ConnectOutcome::Refused
                     }
                     // Not a refusal: the node has dialled itself, or is shutting down. Either way, dialling should
                     // stop.
-                    None => ConnectOutcome::SelfConnection,
+                    None => ConnectOutcome::SelfOrShuttingDown,
                 }
             }
         }
@@ -216,7 +216,7 @@ impl Net {
         self.inner.quarantine.check(peer)?;
         if self.register_with_faults(connection, peer).is_some_and(|fault| fault.cut) {
             let reason = "the link is cut";
-            connection.close(CloseCode::Unanswered.number(), reason.as_bytes());
+            connection.close(CloseCode::MayReconnect.number(), reason.as_bytes());
             return Ok(ConnectOutcome::Lost(reason.to_owned()));
         }
         self.await_link_recovery(peer).await;
@@ -247,7 +247,7 @@ impl Net {
     ) -> Result<ConnectOutcome, HelloError> {
         let was_empty = self.is_empty();
         let hello = self.encode_hello(self.has_working_link(peer));
-        let to_peer = Link::open_push(connection, hello).await?;
+        let to_peer = Link::open_push_stream(connection, hello).await?;
         let peer_hello = self.read_compatible_hello(connection).await?;
         if peer == self.node_id() {
             let message = "a node with our own identity answered";
@@ -265,7 +265,7 @@ impl Net {
             return Ok(ConnectOutcome::Lost(reason.to_owned()));
         }
         self.check_cluster_id(peer, &peer_hello.hello)?;
-        self.admit(&link)?;
+        self.admit_replacing(&link)?;
         Ok(self.start_link(link, to_peer, peer_hello))
     }
 
@@ -286,8 +286,8 @@ impl Net {
             connection.close(CloseCode::AlreadyLinked.number(), b"there is a link already");
             return Ok(ConnectOutcome::AlreadyLinked(peer));
         }
-        let linked = true;
-        let to_peer = Link::open_push(connection, self.encode_hello(linked)).await?;
+        let has_link = true;
+        let to_peer = Link::open_push_stream(connection, self.encode_hello(has_link)).await?;
         Ok(self.start_link(link, to_peer, peer_hello))
     }
 
@@ -326,13 +326,13 @@ impl Net {
         Ok(peer_hello)
     }
 
-    /// Encodes this node's hello. `linked` says whether this node has a link to the receiver.
-    fn encode_hello(&self, linked: bool) -> Bytes {
+    /// Encodes this node's hello. `has_link` says whether this node has a link to the receiver.
+    fn encode_hello(&self, has_link: bool) -> Bytes {
         Hello {
             cluster: self.cluster().to_owned(),
             name: self.name().to_owned(),
             run_id: self.inner.run.id(),
-            linked,
+            linked: has_link,
             extra: self.inner.hello_extra.clone(),
             uptime_ms: u64::try_from(self.run_info().uptime.as_millis()).unwrap_or(u64::MAX),
             level_max: Some(self.levels().max),
@@ -358,7 +358,7 @@ impl Net {
                     code: CloseCode::SelfConnection, ..
                 }),
                 _,
-            ) => ConnectOutcome::SelfConnection,
+            ) => ConnectOutcome::SelfOrShuttingDown,
             (_, Some(reason)) => {
                 self.report_refusal(address, peer, reason, &connection_end.to_string());
                 ConnectOutcome::Refused
@@ -373,9 +373,10 @@ impl Net {
         address: SocketAddr,
         peer: Option<NodeId>,
         reason: RefusedReason,
-        why: &str,
+        cause: &str,
     ) {
-        let (address, failure) = (self.real_address(address), LinkFailure::refusal(reason, why));
+        let (address, failure) =
+            (self.peer_address_behind(address), LinkFailure::refusal(reason, cause));
         // `Busy` without a peer id means too many pending handshakes. That is transient, so it gets no entry in the
         // table of unlinked peers.
         let is_lasting = reason != RefusedReason::Busy || peer.is_some();
@@ -387,12 +388,12 @@ impl Net {
         let now = self.now();
         let is_warning_due = self.inner.refusals.lock().record(address.ip(), reason, now);
         if is_warning_due || is_new_failure {
-            log::warn!("refused {address} ({reason}): {why}. To fix: {}", failure.remedy);
+            log::warn!("refused {address} ({reason}): {cause}. To fix: {}", failure.remedy);
         } else {
-            log::debug!("refused {address} ({reason}): {why}");
+            log::debug!("refused {address} ({reason}): {cause}");
         }
         if let Some(handler) = self.handler() {
-            handler(self, NetEvent::Refused { address, reason, why: why.to_owned() });
+            handler(self, NetEvent::Refused { address, reason, why: cause.to_owned() });
         }
     }
 }
@@ -593,7 +594,8 @@ mod tests {
                 uptime_ms: 0,
                 level_max: None,
             };
-            let mut stream = Link::open_push(&self.connection, hello.to_bytes(1)).await.unwrap();
+            let mut stream =
+                Link::open_push_stream(&self.connection, hello.to_bytes(1)).await.unwrap();
             stream.write_all(trailing).await.unwrap();
             stream
         }
@@ -744,7 +746,7 @@ mod tests {
             let mut chunks = Vec::new();
             encode_frames(
                 &[STREAM_PUSH],
-                &mut vec![Frame { bytes: hello, last: false }],
+                &mut vec![Frame { bytes: hello, is_last: false }],
                 &mut chunks,
             );
             stream.write_all_chunks(&mut chunks).await.unwrap();
@@ -752,6 +754,6 @@ mod tests {
         });
         let (reason, why) = node.wait_refused();
         assert_eq!(reason, RefusedReason::Version);
-        assert_eq!(why, CloseReason::level_too_low(99, 1).reason);
+        assert_eq!(why, CloseReason::level_too_low(99, 1).message);
     }
 }

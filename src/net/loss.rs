@@ -114,7 +114,7 @@ mod tests {
             let reading = Reading {
                 sent_packets: sent,
                 suspect_packets: lost + late,
-                lost_share: self.suspects.resolve(),
+                confirmed_lost_share: self.suspects.resolve(),
                 received_bytes: 99,
                 ..Reading::default()
             };
@@ -126,7 +126,7 @@ mod tests {
             self.now = self.now + Duration::from_millis(500);
             self.estimate.begin(Duration::from_millis(1));
             let is_loaded = false;
-            self.estimate.read(self.now, reading, is_loaded);
+            self.estimate.add_reading(self.now, reading, is_loaded);
             self.estimate.quality().unwrap().loss.unwrap_or(0.0)
         }
     }

@@ -129,14 +129,14 @@ use link::Link;
 use quarantine::Quarantine;
 use refusals::Refusals;
 use socket::{DriverRuntime, Socket, Traffic, pause};
-use unlinked::Unlinked;
+use unlinked::UnlinkedTable;
 
 /// The timeout for each phase of [`Net::close`], such as draining queued pushes or delivering close frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum time that close frames are given to arrive.
 const CLOSE_LINGER_MIN: Duration = Duration::from_millis(20);
 /// How often [`Net::close`] checks whether the port is free.
-const CLOSE_POLL: Duration = Duration::from_millis(1);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// One node's network endpoint. Clones are handles to the same node. The node leaves the network when the handle that
 /// [`Net::bind`] returned and all of its clones have been dropped.
@@ -145,7 +145,7 @@ pub struct Net {
     inner: Arc<Inner>,
     /// Closes the node when the owner's last handle is dropped. `None` in the handles of the node's own tasks and of
     /// the handler, so that they do not keep the node open.
-    _guard: Option<Arc<CloseOnDrop>>,
+    _close_on_drop: Option<Arc<CloseOnDrop>>,
 }
 
 struct Inner {
@@ -180,7 +180,7 @@ struct Inner {
     refusals: Mutex<Refusals>,
     cluster_check: SharedClusterIdCheck,
     /// The peers that were seen but are not linked, each with the reason.
-    unlinked: Unlinked,
+    unlinked: UnlinkedTable,
     relays: relay::Relays,
     tunnels: Arc<tunnels::Tunnels>,
     traffic: Arc<Traffic>,
@@ -214,7 +214,7 @@ pub(crate) struct PeerPolicy<'a> {
     /// What the data directory records about its cluster. A peer with another cluster's data is refused.
     pub(crate) membership: Membership,
     /// Whether to accept peers regardless of `membership` (`--merge`).
-    pub(crate) merges: bool,
+    pub(crate) accepts_any_cluster: bool,
 }
 
 impl Net {
@@ -240,8 +240,13 @@ impl Net {
         // A node without data adopts its peers' cluster ID (see `cluster_id`). There is no data directory to check
         // here, so claim to have data, which keeps this node's own ID.
         let membership = Membership { has_data: true, ..Membership::default() };
-        let policy =
-            PeerPolicy { level_min, layout: None, second_secret, membership, merges: false };
+        let policy = PeerPolicy {
+            level_min,
+            layout: None,
+            second_secret,
+            membership,
+            accepts_any_cluster: false,
+        };
         let allow_faults = false;
         Self::open(config, policy, allow_faults, handler)
     }
@@ -254,14 +259,16 @@ impl Net {
         allow_faults: bool,
         handler: Handler,
     ) -> Result<Self, NetError> {
-        let PeerPolicy { level_min, layout, second_secret, membership, merges } = policy;
+        let PeerPolicy { level_min, layout, second_secret, membership, accepts_any_cluster } =
+            policy;
         boundary::check_config(&config)?;
         let address = config.listen;
         let listen_error = |source| listen_error(address, source);
         // Skip emulation entirely if the profile has no effect.
         let emulation = config.emulation.filter(|it| !it.profile().is_transparent());
-        let emulated = emulation.is_some();
-        let quic = tuning::quic_configs(&config.secret, second_secret, &config.identity, emulated)?;
+        let is_emulated = emulation.is_some();
+        let quic =
+            tuning::quic_configs(&config.secret, second_secret, &config.identity, is_emulated)?;
         let socket = crate::system::bind_udp(address).map_err(listen_error)?;
         let local_address = socket.local_addr().map_err(listen_error)?;
         let traffic = Arc::new(Traffic::default());
@@ -269,7 +276,7 @@ impl Net {
         let socket = Socket::new(socket, emulation.clone(), faults.clone(), Arc::clone(&traffic))
             .map_err(listen_error)?;
         let (weak_socket, tunnels) = (Arc::downgrade(&socket), Arc::clone(&socket.tunnels));
-        let sideband = socket.sideband.receiver.clone();
+        let sideband = socket.sideband_inbox.receiver.clone();
         let endpoint = new_endpoint(quic.endpoint, &quic.connections, address, socket)
             .map_err(listen_error)?;
         let run_id = getrandom::u64().map_err(IdentityError::from)?;
@@ -280,7 +287,7 @@ impl Net {
             second_secret,
             config.cluster.as_str(),
             membership,
-            merges,
+            accepts_any_cluster,
         );
         let inner = Arc::new(Inner {
             node_id: config.identity.node_id(),
@@ -304,7 +311,7 @@ impl Net {
             quarantine: Quarantine::default(),
             refusals: Mutex::default(),
             cluster_check: SharedClusterIdCheck::new(cluster_check),
-            unlinked: Unlinked::new(),
+            unlinked: UnlinkedTable::new(),
             relays: relay::Relays::default(),
             tunnels,
             traffic,
@@ -315,10 +322,10 @@ impl Net {
             links_up_count: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
         });
-        let guard = Arc::new(CloseOnDrop(Arc::downgrade(&inner)));
-        let net = Self { inner, _guard: Some(guard) };
-        driver::spawn(net.unguarded().accept(endpoint));
-        driver::spawn(net.unguarded().read_sideband(sideband));
+        let close_on_drop = Arc::new(CloseOnDrop(Arc::downgrade(&inner)));
+        let net = Self { inner, _close_on_drop: Some(close_on_drop) };
+        driver::spawn(net.non_owning().accept(endpoint));
+        driver::spawn(net.non_owning().read_sideband(sideband));
         Ok(net)
     }
 
@@ -347,7 +354,7 @@ impl Net {
     }
 
     /// Like [`Net::hint`], and also records that `node` is reported to be running at `address`.
-    pub(crate) fn hint_at(&self, node: NodeId, address: SocketAddr) {
+    pub(crate) fn hint_node(&self, node: NodeId, address: SocketAddr) {
         self.add_node_candidate(node, address, Source::Reported);
     }
 
@@ -371,10 +378,10 @@ impl Net {
         if self.is_closing() {
             return false;
         }
-        let added = self.inner.candidates.lock().add(address, source, self.now());
-        match added {
+        let outcome = self.inner.candidates.lock().add(address, source, self.now());
+        match outcome {
             AddOutcome::New(task_id) => {
-                driver::spawn(self.unguarded().keep_dialled(address, task_id));
+                driver::spawn(self.non_owning().keep_dialled(address, task_id));
                 true
             }
             AddOutcome::Known => true,
@@ -403,11 +410,11 @@ impl Net {
     }
 
     /// The address of each linked peer; much cheaper than [`Self::peers`].
-    pub(crate) fn addresses(&self) -> std::collections::BTreeMap<NodeId, SocketAddr> {
+    pub(crate) fn peer_addresses(&self) -> std::collections::BTreeMap<NodeId, SocketAddr> {
         self.inner.links.read().values().map(|link| (link.peer, link.address)).collect()
     }
 
-    /// Like [`Self::addresses`], with the scope ids that dialling a link-local address needs.
+    /// Like [`Self::peer_addresses`], with the scope ids that dialling a link-local address needs.
     pub(crate) fn dialable_addresses(&self) -> Vec<(NodeId, SocketAddr)> {
         let address = |link: &Link| match link.route {
             // A relayed link has a `route`. Its connection's remote address is made up, and cannot be dialled.
@@ -424,7 +431,7 @@ impl Net {
 
     /// Returns the delay that injected faults at both ends add to the round trip to `peer`, or `None` if it is not
     /// linked.
-    pub(crate) fn announced_delay(&self, peer: NodeId) -> Option<Duration> {
+    pub(crate) fn announced_fault_delay(&self, peer: NodeId) -> Option<Duration> {
         Some(self.inner.links.read().get(&peer)?.fault_delays.delay(self.now()))
     }
 
@@ -437,7 +444,7 @@ impl Net {
     /// before, and may reconnect at once.
     pub fn give_up(&self, peer: NodeId, reason: &str) {
         if let Some(link) = self.link(peer) {
-            link.close(&CloseReason::new(CloseCode::Unanswered, reason));
+            link.close(&CloseReason::new(CloseCode::MayReconnect, reason));
         }
     }
 
@@ -469,12 +476,12 @@ impl Net {
         let links = self.links();
         // Each peer reads our push stream to its end and then closes the link. A relayed link needs the link to its
         // relay for that, so the links with the most hops are closed first.
-        let hops_max = links.iter().map(|link| link.hops()).max().unwrap_or(0);
+        let hops_max = links.iter().map(|link| link.hop_count()).max().unwrap_or(0);
         for hops in (1..=hops_max).rev() {
-            let with_hops = || links.iter().filter(|link| link.hops() == hops);
-            with_hops().for_each(|link| link.begin_graceful_close());
+            let links_at_distance = || links.iter().filter(|link| link.hop_count() == hops);
+            links_at_distance().for_each(|link| link.begin_graceful_close());
             let drained = async {
-                for link in with_hops() {
+                for link in links_at_distance() {
                     link.connection.closed().await;
                 }
             };
@@ -497,7 +504,7 @@ impl Net {
         // Wait for the port to be free. quinn's tasks drop the socket when they next run.
         let freed = async {
             while self.inner.socket.strong_count() > 0 {
-                pause(CLOSE_POLL).await;
+                pause(CLOSE_POLL_INTERVAL).await;
             }
         };
         future::or(freed, pause(CLOSE_TIMEOUT)).await;
@@ -507,8 +514,8 @@ impl Net {
 /// Helpers for the other files of this module.
 impl Net {
     /// Returns a handle that does not keep the node open, for its own tasks.
-    fn unguarded(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), _guard: None }
+    fn non_owning(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), _close_on_drop: None }
     }
 
     fn now(&self) -> Instant {
@@ -574,13 +581,21 @@ impl Net {
     }
 
     fn direct_link_at(&self, address: SocketAddr) -> Option<Arc<Link>> {
-        self.inner.links.read().values().find(|it| it.address == address && it.hops() == 1).cloned()
+        self.inner
+            .links
+            .read()
+            .values()
+            .find(|it| it.address == address && it.hop_count() == 1)
+            .cloned()
     }
 
     /// Returns the peer's own address, given a connection's remote address. The two differ for a relayed connection,
     /// whose remote address is made up (`tunnels.rs`).
-    fn real_address(&self, address: SocketAddr) -> SocketAddr {
-        self.inner.tunnels.route(address).map_or(emulation::canonical(address), |it| it.to.address)
+    fn peer_address_behind(&self, address: SocketAddr) -> SocketAddr {
+        self.inner
+            .tunnels
+            .route(address)
+            .map_or(emulation::canonical_address(address), |route| route.to.address)
     }
 
     /// Returns the peer that is linked at `address`.
@@ -627,7 +642,7 @@ fn new_endpoint(
 fn dialable(address: SocketAddr) -> SocketAddr {
     match address {
         SocketAddr::V6(scoped) if scoped.scope_id() != 0 => address,
-        _ => emulation::canonical(address),
+        _ => emulation::canonical_address(address),
     }
 }
 

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use async_std::channel::Receiver;
 
 use super::Net;
-use super::emulation::canonical;
+use super::emulation::canonical_address;
 use super::link::Link;
 use super::outage::{self, OUTAGE_POLL_INTERVAL};
 use super::sideband::{Addresses, Kind, Packet};
@@ -24,13 +24,13 @@ use super::wait::cancel_on;
 use crate::protocol::id::NodeId;
 
 /// Round-trip gains up to this margin do not justify a new link, because replacing a link fails the requests in flight.
-const MARGIN: Duration = Duration::from_millis(5);
+const ROUND_TRIP_GAIN_MIN: Duration = Duration::from_millis(5);
 /// How many probes in a row must beat the link, so that an unsteady path does not replace it.
 const PROBES_PER_SERIES: usize = 3;
 /// The time between the probes of a series.
 const PROBE_GAP: Duration = Duration::from_millis(300);
 /// The time between two series of probes. It is also the longest wait for an echo.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(4500);
+pub(super) const PROBE_SERIES_INTERVAL: Duration = Duration::from_millis(4500);
 
 /// The cost of a path to a peer. The better path sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -42,10 +42,10 @@ pub(super) struct PathCost {
 }
 
 impl PathCost {
-    /// Whether this path has fewer hops than `other`. With equal hops, whether twice its round trip plus `MARGIN` is
+    /// Whether this path has fewer hops than `other`. With equal hops, whether twice its round trip plus `ROUND_TRIP_GAIN_MIN` is
     /// still below that of `other`.
     pub(super) fn beats(self, other: Self) -> bool {
-        (self.hops, 2 * self.round_trip + MARGIN) < (other.hops, other.round_trip)
+        (self.hops, 2 * self.round_trip + ROUND_TRIP_GAIN_MIN) < (other.hops, other.round_trip)
     }
 
     /// Whether even the best possible path, direct and without delay, would beat this one.
@@ -89,7 +89,7 @@ impl Net {
     pub(super) async fn is_better_direct_path(&self, address: SocketAddr, link: &Link) -> bool {
         // A peer without a sideband cannot be probed, so go by the hops alone.
         if !link.has_sideband() {
-            return link.hops() > 1;
+            return link.hop_count() > 1;
         }
         let to = Addresses { remote: address, local: None };
         let hops = 1;
@@ -106,7 +106,7 @@ impl Net {
     pub(crate) fn ping(&self, peer: NodeId) -> Option<impl Future<Output = Duration> + use<>> {
         let link = self.link(peer).filter(|it| it.route.is_none())?;
         Some(async move {
-            let (probe, sent_at) = (link.probes.new_probe(0), Instant::now());
+            let (probe, sent_at) = (link.pending_probes.new_probe(0), Instant::now());
             link.send_sideband(link.sideband_addresses, probe.packet());
             probe.echoed().await;
             sent_at.elapsed()
@@ -122,9 +122,10 @@ impl Net {
         send: impl Fn(Packet<'_>),
     ) -> bool {
         for _ in 0..PROBES_PER_SERIES {
-            let (probe, sent_at) = (link.probes.new_probe(0), Instant::now());
+            let (probe, sent_at) = (link.pending_probes.new_probe(0), Instant::now());
             send(probe.packet());
-            let is_echoed = cancel_on(self.pause(PROBE_INTERVAL), probe.echoed()).await.is_some();
+            let is_echoed =
+                cancel_on(self.pause(PROBE_SERIES_INTERVAL), probe.echoed()).await.is_some();
             if !is_echoed
                 || !(PathCost { hops, round_trip: sent_at.elapsed() }).beats(link.path_cost())
             {
@@ -147,15 +148,15 @@ impl Net {
             // `To` and `From` are relayed packets, on their way to or from `node`. They arrive from a direct neighbour.
             // A probe or echo may come by any path, and `node` is its sender.
             let link = match kind {
-                Kind::To | Kind::From => self.direct_link_at(canonical(from.remote)),
+                Kind::To | Kind::From => self.direct_link_at(canonical_address(from.remote)),
                 Kind::Probe | Kind::Echo => self.link(node),
             };
             let Some(link) = link.filter(|link| link.verify_sideband(&bytes)) else { continue };
             match kind {
                 Kind::To => self.forward_relayed(&link, node, body),
-                Kind::From => self.deliver_relayed(&link, node, body),
+                Kind::From => self.deliver_from_sideband(&link, node, body),
                 Kind::Probe | Kind::Echo => {
-                    if let Some(echo) = link.probes.receive(packet) {
+                    if let Some(echo) = link.pending_probes.receive(packet) {
                         link.send_sideband(from, echo);
                     }
                 }

@@ -36,7 +36,7 @@ use super::fallback::should_use_sideband;
 use super::hello::{CloseCode, CloseReason};
 use super::link::Link;
 use super::listener::{ConnectOutcome, hello_timeout};
-use super::paths::{PROBE_INTERVAL, PathCost};
+use super::paths::{PROBE_SERIES_INTERVAL, PathCost};
 use super::sideband::{Kind, Packet};
 use super::tuning::{IDLE_TIMEOUT, LOOPBACK_PACKET_BYTES};
 use super::tunnels::{Carrier, RelayRoute, Remote, Tunnels};
@@ -64,7 +64,7 @@ const CONCURRENT_TASKS_MAX: usize = 64;
 /// those for all other peers.
 const PROBE_SERIES_PER_PEER_LIST: usize = 3;
 /// A sum of ids that matches no node's, which forces an answer to a `Frame::Ask`.
-const FORCE_ANSWER_SUM: u128 = 0;
+const FORCE_ANSWER_ID_SUM: u128 = 0;
 /// The bit of a packet's first byte that marks a QUIC long header. Handshake packets and sideband packets have it.
 const LONG_HEADER_BIT: u8 = 0x80;
 
@@ -90,13 +90,13 @@ pub(super) struct Relays {
     /// The peers to ask for their peer lists, in order.
     query_queue: Mutex<VecDeque<NodeId>>,
     /// The nodes that are being dialled, each with its route's hop count.
-    attempts: Mutex<BTreeSet<(NodeId, u8)>>,
+    dial_attempts: Mutex<BTreeSet<(NodeId, u8)>>,
     /// The routes that are being probed to replace an existing link, as (that link's peer, relay). They do not count
     /// against the limit on attempts.
-    comparisons: Mutex<BTreeSet<(NodeId, NodeId)>>,
+    route_comparisons: Mutex<BTreeSet<(NodeId, NodeId)>>,
     /// The peers whose relayed link recently closed because the link to its relay ended, and when. They are redialled
     /// sooner than new members.
-    recently_cut_off: Mutex<BTreeMap<NodeId, Instant>>,
+    relay_lost_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// A peer that is linked through another.
@@ -126,7 +126,7 @@ impl Relays {
 
 impl Carrier for Link {
     fn carry(self: Arc<Self>, to: NodeId, packet: &[u8]) {
-        send_packet(
+        send_relayed_packet(
             &self,
             Packet { kind: Kind::To, node: to, body: packet },
             &Frame::To(to, packet),
@@ -136,25 +136,25 @@ impl Carrier for Link {
 
 impl Net {
     /// Starts to link through peers, and to relay for them.
-    pub(crate) fn relay(&self) {
+    pub(crate) fn start_relaying(&self) {
         self.inner.relays.is_enabled.store(true, Ordering::Relaxed);
-        driver::spawn(self.unguarded().run_peer_queries());
+        driver::spawn(self.non_owning().run_peer_queries());
     }
 
     /// Returns the peers whose links are relayed, for the status page.
-    pub(crate) fn relayed(&self) -> Vec<RelayedPeer> {
+    pub(crate) fn relayed_peers(&self) -> Vec<RelayedPeer> {
         let to_relayed_peer = |link: &Arc<Link>| {
-            let through = self.relay_capable_link(link.relay()?)?.name.clone();
+            let through = self.relay_capable_link(link.first_relay()?)?.name.clone();
             Some(RelayedPeer { node: link.peer.to_string(), through })
         };
         self.links().iter().filter_map(to_relayed_peer).collect()
     }
 
     /// Handles a frame of the relay exchange.
-    pub(super) fn receive_relayed(&self, from: NodeId, bytes: &[u8]) {
+    pub(super) fn on_relay_exchange_frame(&self, from: NodeId, bytes: &[u8]) {
         let Some(link) = self.relay_capable_link(from) else { return };
         match msgpack::decode(bytes) {
-            Ok(Frame::Ask(sum)) if sum == self.sum_of_ids() => {}
+            Ok(Frame::Ask(id_sum)) if id_sum == self.sum_of_ids() => {}
             Ok(Frame::Ask(_)) => {
                 let peers =
                     self.usable_relay_links().map(|peer_link| describe_peer(&peer_link)).collect();
@@ -164,7 +164,7 @@ impl Net {
                 for route in peers.into_iter().map(|peer| route_through(&link, peer)) {
                     match self.link(route.to.node).filter(|it| !it.outage.is_stalled()) {
                         Some(current) => self.compare_route(current, &link, route),
-                        None => self.spawn_attempt(route),
+                        None => self.spawn_dial_attempt(route),
                     }
                 }
             }
@@ -173,7 +173,7 @@ impl Net {
                 if packet.len() > LOOPBACK_PACKET_BYTES.into() => {}
             Ok(Frame::To(node, packet)) => self.forward_relayed(&link, node, packet),
             Ok(Frame::From(sender, packet)) => {
-                self.receive_via(route_through(&link, sender), packet)
+                self.deliver_from_exchange(route_through(&link, sender), packet)
             }
             Err(error) => link.close(&CloseReason::new(CloseCode::Malformed, error.to_string())),
         }
@@ -182,7 +182,7 @@ impl Net {
     /// As the relay, forwards a packet that came on the link `from` to the node `to`.
     pub(super) fn forward_relayed(&self, from: &Link, to: NodeId, body: &[u8]) {
         if let Some(next) = self.relay_capable_link(to) {
-            send_packet(
+            send_relayed_packet(
                 &next,
                 Packet { kind: Kind::From, node: from.peer, body },
                 &Frame::From(describe_peer(from), body),
@@ -192,31 +192,34 @@ impl Net {
 
     /// Delivers a packet that `relay` forwarded from `sender` in its sideband. The packet is dropped unless a tunnel
     /// for that route is already open; see `open_tunnel`.
-    pub(super) fn deliver_relayed(&self, relay: &Arc<Link>, sender: NodeId, packet: &[u8]) {
+    pub(super) fn deliver_from_sideband(&self, relay: &Arc<Link>, sender: NodeId, packet: &[u8]) {
         let (tunnels, carrier) = (&self.inner.tunnels, Arc::<Link>::downgrade(relay) as _);
         if let Some(route) = tunnels.route_via(&carrier, sender) {
             tunnels.deliver(route, packet);
         }
     }
 
-    /// Closes the relayed links that ran over the link `ended`.
-    pub(super) fn close_links_relayed_over(&self, ended: &Arc<Link>) {
+    /// Closes the relayed links that ran over the link `closed_link`.
+    pub(super) fn close_links_relayed_over(&self, closed_link: &Arc<Link>) {
         let is_carried =
-            |it: &RelayRoute| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(ended));
+            |it: &RelayRoute| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(closed_link));
         for link in self.links().iter().filter(|link| link.route.as_ref().is_some_and(is_carried)) {
-            link.close(&CloseReason::new(CloseCode::Unanswered, "the link to its relay has ended"));
-            self.inner.relays.recently_cut_off.lock().insert(link.peer, self.now());
+            link.close(&CloseReason::new(
+                CloseCode::MayReconnect,
+                "the link to its relay has ended",
+            ));
+            self.inner.relays.relay_lost_at.lock().insert(link.peer, self.now());
         }
     }
 
     /// Handles a packet that came by `route`, in the relay exchange. A QUIC packet goes to the route's tunnel, which is
     /// opened if necessary. A probe or an echo is handled without opening a tunnel.
-    fn receive_via(&self, route: RelayRoute, bytes: &[u8]) {
+    fn deliver_from_exchange(&self, route: RelayRoute, bytes: &[u8]) {
         let Some(packet) = Packet::parse(bytes) else {
             return self.inner.tunnels.deliver(route, bytes);
         };
         if let Some(link) = self.link(route.to.node).filter(|link| link.verify_sideband(bytes))
-            && let Some(echo) = link.probes.receive(packet)
+            && let Some(echo) = link.pending_probes.receive(packet)
         {
             link.send_sideband_via(&route, echo);
         }
@@ -226,14 +229,14 @@ impl Net {
     /// set of links has changed. A peer goes to the front of the queue when it becomes one of the `promising_relays`.
     async fn run_peer_queries(self) {
         let mut promising = BTreeSet::new();
-        let (relays, mut previous_links) = (&self.inner.relays, (0, 0));
+        let (relays, mut previous_sum_and_count) = (&self.inner.relays, (0, 0));
         while !self.is_closing() {
             let id_sum = self.sum_of_ids();
             let links_up_count = self.inner.links_up_count.load(Ordering::Relaxed);
-            relays.recently_cut_off.lock().retain(|_, since| since.elapsed() < IDLE_TIMEOUT);
+            relays.relay_lost_at.lock().retain(|_, since| since.elapsed() < IDLE_TIMEOUT);
             // The sum shows a change in the set of peers. The count also shows a new link to the same peer.
-            let has_changed = previous_links != (id_sum, links_up_count);
-            previous_links = (id_sum, links_up_count);
+            let has_changed = previous_sum_and_count != (id_sum, links_up_count);
+            previous_sum_and_count = (id_sum, links_up_count);
             for link in self.usable_relay_links() {
                 if has_changed {
                     relays.query_later(link.peer);
@@ -255,14 +258,14 @@ impl Net {
     ///
     /// A peer normally answers only if its own sum of ids differs from `id_sum`, that is, if it has other peers than
     /// this node. A `promising` relay must answer in any case, because it is the arrival of its list that starts the
-    /// probing of routes through it. So it is sent [`FORCE_ANSWER_SUM`].
+    /// probing of routes through it. So it is sent [`FORCE_ANSWER_ID_SUM`].
     fn query_one_peer(&self, id_sum: u128, promising: &BTreeSet<NodeId>) {
         let relays = &self.inner.relays;
         let mut queued = std::iter::from_fn(|| relays.query_queue.lock().pop_front());
         let Some(peer) = queued.find(|peer| self.has_working_link(*peer)) else { return };
         let Some(link) = self.relay_capable_link(peer) else { return };
-        let sum = if promising.contains(&link.peer) { FORCE_ANSWER_SUM } else { id_sum };
-        if !send_frame(&link, &Frame::Ask(sum)) {
+        let sum_to_send = if promising.contains(&link.peer) { FORCE_ANSWER_ID_SUM } else { id_sum };
+        if !send_frame(&link, &Frame::Ask(sum_to_send)) {
             relays.query_later(link.peer);
         }
     }
@@ -273,7 +276,9 @@ impl Net {
         let worst_cost = relayed_links.map(|link| link.path_cost()).max();
         let Some(worst_cost) = worst_cost else { return BTreeSet::new() };
         self.usable_relay_links()
-            .filter(|relay| best_case_path(relay, relay.hops().saturating_add(1)).beats(worst_cost))
+            .filter(|relay| {
+                best_case_path(relay, relay.hop_count().saturating_add(1)).beats(worst_cost)
+            })
             .map(|relay| relay.peer)
             .collect()
     }
@@ -283,42 +288,43 @@ impl Net {
     /// the route could win.
     fn compare_route(&self, link: Arc<Link>, relay: &Arc<Link>, route: RelayRoute) {
         let (key, hops) = ((link.peer, relay.peer), route.to.hops);
-        let is_other_relay = can_change_relay(&link) && link.relay() != Some(relay.peer);
+        let is_other_relay = can_change_relay(&link) && link.first_relay() != Some(relay.peer);
         if !is_other_relay || !best_case_path(relay, hops).beats(link.path_cost()) {
             return;
         }
-        let mut comparisons = self.inner.relays.comparisons.lock();
+        let mut comparisons = self.inner.relays.route_comparisons.lock();
         if comparisons.len() >= CONCURRENT_TASKS_MAX {
             return self.inner.relays.query_later(relay.peer);
         }
         if !comparisons.insert(key) {
             return;
         }
-        let (net, relay) = (self.unguarded(), Arc::clone(relay));
+        let (net, relay) = (self.non_owning(), Arc::clone(relay));
         driver::spawn(async move {
             let ended = future::or(link.connection.closed(), relay.connection.closed());
             let ended = async { drop(ended.await) };
             if cancel_on(ended, net.route_wins(&route, &link)).await == Some(true)
                 && let Some(tunnel_address) = net.open_tunnel(&route)
             {
-                net.dial_once_for_relay(tunnel_address).await;
+                net.connect_once(tunnel_address).await;
             }
-            net.inner.relays.comparisons.lock().remove(&key);
+            net.inner.relays.route_comparisons.lock().remove(&key);
             net.inner.relays.query_later(route.relay);
         });
     }
 
     /// Whether `route` beats `link` in one of a few series of probes.
     async fn route_wins(&self, route: &RelayRoute, link: &Link) -> bool {
-        if route.to.hops == link.hops() {
+        if route.to.hops == link.hop_count() {
             // With equal hops, only the round trip can make the new link better. But `admit_unless_linked` does not
             // compare round trips until the old link is older than the handshake's timeout, and would refuse the new
             // link. So wait until then.
-            self.pause(hello_timeout(link.round_trip()).saturating_sub(link.since.elapsed())).await;
+            self.pause(hello_timeout(link.round_trip()).saturating_sub(link.up_since.elapsed()))
+                .await;
         }
         // Start at a random time. If all links changed their routes at once, their handshakes would slow down each
         // other's probes.
-        self.pause(PROBE_INTERVAL.mul_f64(fastrand::f64())).await;
+        self.pause(PROBE_SERIES_INTERVAL.mul_f64(fastrand::f64())).await;
         for _ in 0..PROBE_SERIES_PER_PEER_LIST {
             if self
                 .is_better_path(link, route.to.hops, |probe| link.send_sideband_via(route, probe))
@@ -326,34 +332,35 @@ impl Net {
             {
                 return true;
             }
-            self.pause(PROBE_INTERVAL).await;
+            self.pause(PROBE_SERIES_INTERVAL).await;
         }
         false
     }
 
     /// Spawns an attempt to link to a node over `route`. The relay is queried again after each attempt, until the node
     /// is reached.
-    fn spawn_attempt(&self, route: RelayRoute) {
+    fn spawn_dial_attempt(&self, route: RelayRoute) {
         let Remote { node, hops, .. } = route.to;
         if node == self.node_id() || hops > HOPS_MAX {
             return;
         }
-        let mut attempts = self.inner.relays.attempts.lock();
+        let mut attempts = self.inner.relays.dial_attempts.lock();
         if attempts.len() >= CONCURRENT_TASKS_MAX || !attempts.insert((node, hops)) {
             return self.inner.relays.query_later(route.relay);
         }
-        let net = self.unguarded();
+        let net = self.non_owning();
         driver::spawn(async move {
             // Wait one `HOP_PAUSE` per relay on the route. For a new member, that leaves time for a direct link to come
             // up. A peer whose link has stalled or has just lost its relay is dialled one pause sooner.
-            let is_new_member = !net.is_linked(node)
-                && !net.inner.relays.recently_cut_off.lock().contains_key(&node);
+            let is_new_member =
+                !net.is_linked(node) && !net.inner.relays.relay_lost_at.lock().contains_key(&node);
             let relay_count = u32::from(hops - 1);
-            let pauses = if is_new_member { relay_count } else { relay_count.saturating_sub(1) };
-            net.pause(HOP_PAUSE * pauses).await;
+            let pause_count =
+                if is_new_member { relay_count } else { relay_count.saturating_sub(1) };
+            net.pause(HOP_PAUSE * pause_count).await;
             let retry_pause = net.dial_via_relay(&route, is_new_member).await;
             net.pause(retry_pause).await;
-            net.inner.relays.attempts.lock().remove(&(node, hops));
+            net.inner.relays.dial_attempts.lock().remove(&(node, hops));
             net.inner.relays.query_later(route.relay);
         });
     }
@@ -367,7 +374,7 @@ impl Net {
             if self.has_working_link(route.to.node) {
                 break;
             }
-            match self.dial_once_for_relay(address).await {
+            match self.connect_once(address).await {
                 // Only a refusal through the relay counts. The direct address is the one that the relay sees, and in
                 // this node's network it may belong to another node.
                 Some(ConnectOutcome::Refused) if Some(address) == tunnel_address => {
@@ -381,7 +388,7 @@ impl Net {
     }
 
     /// Makes one connection attempt that accepts any node, with the standard timeout.
-    async fn dial_once_for_relay(&self, address: SocketAddr) -> Option<ConnectOutcome> {
+    async fn connect_once(&self, address: SocketAddr) -> Option<ConnectOutcome> {
         // `connect` gives up early when `healed` completes, which here is never.
         let (members_only, extra_timeout, healed) =
             (false, Duration::ZERO, future::pending::<()>());
@@ -414,7 +421,7 @@ impl Net {
 
 /// Whether a link is relayed, and its peer answers probes through a relay, as it does from wire level 25.
 fn can_change_relay(link: &Link) -> bool {
-    link.hops() > 1 && link.level >= LEVEL_25
+    link.hop_count() > 1 && link.level >= LEVEL_25
 }
 
 /// Returns a lower bound on the cost of a path with `hops` hops through `relay`. Its round trip is at least that to the
@@ -425,7 +432,7 @@ fn best_case_path(relay: &Link, hops: u8) -> PathCost {
 
 /// Queues a frame in the link's relay exchange, and returns whether there was room.
 fn send_frame(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
-    link.send_relayed(msgpack::encode(frame).into())
+    link.send_in_relay_exchange(msgpack::encode(frame).into())
 }
 
 /// Sends a relayed packet in the link's sideband if possible, and otherwise as `frame` in the relay exchange.
@@ -433,7 +440,7 @@ fn send_frame(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
 /// Handshake packets and probes, which both have long headers, always use the exchange. They may be the first packets
 /// on a route, so the receiver must build the route back. For that it needs the sender's address and hop count, which
 /// only a `Frame::From` carries.
-fn send_packet(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
+fn send_relayed_packet(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
     let has_short_header = packet.body.first().is_some_and(|byte| *byte < LONG_HEADER_BIT);
     if should_use_sideband(link, packet.body.len()) && has_short_header {
         link.send_sideband(link.sideband_addresses, packet);
@@ -443,12 +450,12 @@ fn send_packet(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
 }
 
 fn describe_peer(link: &Link) -> Remote {
-    Remote { node: link.peer, address: link.address, hops: link.hops() }
+    Remote { node: link.peer, address: link.address, hops: link.hop_count() }
 }
 
 /// Builds the route through `relay` to a node that the relay has described.
 fn route_through(relay: &Arc<Link>, mut to: Remote) -> RelayRoute {
-    to.hops = to.hops.saturating_add(relay.hops());
+    to.hops = to.hops.saturating_add(relay.hop_count());
     // A node that the relay reaches on loopback runs on the relay's machine.
     if to.address.ip().is_loopback() && !relay.address.ip().is_loopback() {
         to.address.set_ip(relay.address.ip());

@@ -27,8 +27,8 @@ impl Net {
         if let Ok(ip) = host.parse::<IpAddr>() {
             self.dial((ip, port).into());
         } else {
-            // `unguarded` is a handle that does not keep the node open.
-            task::spawn(self.unguarded().keep_resolved(host.to_owned(), port));
+            // `non_owning` is a handle that does not keep the node open.
+            task::spawn(self.non_owning().keep_resolved(host.to_owned(), port));
         }
     }
 
@@ -83,19 +83,20 @@ impl Net {
     }
 
     /// Changes a name's `seeds` to the addresses `found`, here and in the table of addresses to dial. Several names may
-    /// resolve to one address, so the table counts references, which `pin` adds and `unpin` removes.
+    /// resolve to one address, so the table counts references, which `add_resolved_seed` adds and `release_resolved_seed` removes.
     fn replace_seeds(&self, seeds: &mut BTreeSet<SocketAddr>, found: &BTreeSet<SocketAddr>) {
         for stale in &*seeds - found {
             let is_linked = self.peer_linked_at(stale).is_some();
-            self.inner.candidates.lock().unpin(stale, is_linked, self.now());
+            self.inner.candidates.lock().release_resolved_seed(stale, is_linked, self.now());
             self.inner.unlinked.clear(stale, None);
             seeds.remove(&stale);
         }
         for added in found - seeds {
-            let Some(task_id) = self.inner.candidates.lock().pin(added, self.now()) else {
+            let Some(task_id) = self.inner.candidates.lock().add_resolved_seed(added, self.now())
+            else {
                 continue;
             };
-            driver::spawn(self.unguarded().keep_dialled(added, task_id));
+            driver::spawn(self.non_owning().keep_dialled(added, task_id));
             seeds.insert(added);
         }
         // Wake the idle dial tasks. A task ends if its address has been removed, or now has a newer task.

@@ -105,12 +105,12 @@ impl Traffic {
 pub(super) struct Socket {
     io: mio::net::UdpSocket,
     readiness: Arc<Readiness>,
-    datagrams: Datagrams,
+    syscalls: Datagrams,
     emulation: Option<Emulation>,
     faults: Option<Arc<Faults>>,
     traffic: Arc<Traffic>,
     pub(super) tunnels: Arc<Tunnels>,
-    pub(super) sideband: Inbox,
+    pub(super) sideband_inbox: Inbox,
     is_ipv6: bool,
     /// Whether the kernel refused the last packet, so that sending must pause.
     is_buffer_full: AtomicBool,
@@ -143,10 +143,10 @@ impl Socket {
         let socket = Arc::new(Self {
             readiness: Readiness::register(&mut io)?,
             tunnels: Arc::default(),
-            sideband: Inbox::new(),
+            sideband_inbox: Inbox::new(),
             is_ipv6: io.local_addr()?.is_ipv6(),
             io,
-            datagrams,
+            syscalls: datagrams,
             emulation,
             faults,
             traffic,
@@ -172,7 +172,7 @@ impl Socket {
     }
 
     /// Sends a sideband packet, bypassing quinn. It may be lost.
-    pub(super) fn send_to(&self, to: Addresses, contents: &[u8]) {
+    pub(super) fn send_sideband(&self, to: Addresses, contents: &[u8]) {
         let destination = match to.remote {
             SocketAddr::V4(address) if self.is_ipv6 => {
                 (address.ip().to_ipv6_mapped(), address.port()).into()
@@ -196,7 +196,7 @@ impl Socket {
     /// # Errors
     /// Only [`io::ErrorKind::WouldBlock`], when the kernel's buffer is full.
     pub(super) fn send_now(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.datagrams.send(&self.io, transmit)
+        self.syscalls.send(&self.io, transmit)
     }
 }
 
@@ -252,13 +252,13 @@ impl AsyncUdpSocket for Socket {
         if let Some(faults) = &self.faults
             && let count @ 1.. = faults.release_incoming(cx, bufs, metas)
         {
-            self.sideband.extract(bufs, &mut metas[..count]);
+            self.sideband_inbox.extract(bufs, &mut metas[..count]);
             return Poll::Ready(Ok(count));
         }
         loop {
             ready!(self.readiness.poll(cx));
             self.readiness.clear_readable();
-            match self.datagrams.receive(&self.io, bufs, metas) {
+            match self.syscalls.receive(&self.io, bufs, metas) {
                 Ok((count, has_more)) => {
                     if has_more {
                         self.readiness.set_readable();
@@ -268,7 +268,7 @@ impl AsyncUdpSocket for Socket {
                     if let Some(faults) = &self.faults {
                         faults.intercept_incoming(bufs, metas);
                     }
-                    self.sideband.extract(bufs, metas);
+                    self.sideband_inbox.extract(bufs, metas);
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -285,18 +285,18 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        let (send_segments, _) = self.datagrams.segments_max();
+        let (send_segments, _) = self.syscalls.segments_max();
         send_segments
     }
 
     fn max_receive_segments(&self) -> usize {
-        let (_, receive_segments) = self.datagrams.segments_max();
+        let (_, receive_segments) = self.syscalls.segments_max();
         let packet_bytes_max = usize::from(LOOPBACK_PACKET_BYTES);
         receive_segments.min(COALESCED_BYTES_MAX.div_ceil(packet_bytes_max))
     }
 
     fn may_fragment(&self) -> bool {
-        self.datagrams.may_fragment()
+        self.syscalls.may_fragment()
     }
 }
 

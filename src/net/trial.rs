@@ -45,11 +45,11 @@ pub(crate) struct Trial {
     /// What the node's data directory records about its cluster.
     pub(crate) membership: Membership,
     /// Whether the node runs with `--merge`, and so accepts a peer of any cluster.
-    pub(crate) merges: bool,
+    pub(crate) accepts_any_cluster: bool,
 }
 
 /// A connection with the endpoint that it was dialled from.
-struct Dialled {
+struct TrialConnection {
     endpoint: Endpoint,
     connection: Connection,
 }
@@ -105,7 +105,7 @@ impl Trial {
         &self,
         identity: &NodeIdentity,
         address: SocketAddr,
-    ) -> Result<Dialled, LinkFailure> {
+    ) -> Result<TrialConnection, LinkFailure> {
         let (emulated, link_count) = (false, 0);
         let quic =
             tuning::quic_configs(&self.secret, self.second_secret.as_ref(), identity, emulated)
@@ -126,7 +126,7 @@ impl Trial {
             .connect_with(client, address, SERVER_NAME)
             .map_err(LinkFailure::bad_address)?;
         let connection = connecting.await.map_err(|error| connection_failure(&error))?;
-        Ok(Dialled { endpoint, connection })
+        Ok(TrialConnection { endpoint, connection })
     }
 
     /// Reads and checks the peer's hello. Returns the peer's name.
@@ -163,17 +163,17 @@ impl Trial {
             self.second_secret.as_ref(),
             self.cluster.as_str(),
             self.membership.clone(),
-            self.merges,
+            self.accepts_any_cluster,
         )
         .check_peer(&self.name, peer, &hello)?;
         Ok(hello.name)
     }
 }
 
-impl Dialled {
+impl TrialConnection {
     /// Closes with a code that the peer does not count as a refusal.
     async fn close(self) {
-        self.connection.close(CloseCode::Unanswered.number(), b"a trial by `quorumor doctor`");
+        self.connection.close(CloseCode::MayReconnect.number(), b"a trial by `quorumor doctor`");
         future::or(self.endpoint.wait_idle(), pause(super::CLOSE_TIMEOUT)).await;
     }
 }
@@ -182,7 +182,7 @@ impl Dialled {
 fn refusal_failure(close_reason: CloseReason) -> LinkFailure {
     LinkFailure::refusal(
         close_reason.code.refused_reason().unwrap_or(RefusedReason::Busy),
-        &close_reason.reason,
+        &close_reason.message,
     )
 }
 

@@ -16,7 +16,7 @@ use quinn::{
 use ring::hmac;
 
 use super::congestion::CutTolerantCubicFactory;
-use super::emulation::canonical;
+use super::emulation::canonical_address;
 use super::identity::{IdentityError, NodeIdentity, Secret, tls_configs};
 use crate::protocol::model::estimate::ACK_DELAY_MAX;
 
@@ -31,7 +31,7 @@ const KEEP_ALIVE: Duration = Duration::from_millis(2500);
 /// because ping traffic grows with the square of the cluster's size.
 const LINKS_PINGED_OFTEN: usize = 16;
 /// Further links multiply both times by this factor. The failure detector has its own probes, so it is not slowed down.
-const FURTHER_LINKS_FACTOR: u32 = 4;
+const FURTHER_LINKS_IDLE_FACTOR: u32 = 4;
 /// The round trip assumed before the first measurement. Handshake packets count as lost after three times this, which
 /// must exceed the round trip of the slowest profile (200 ms).
 const INITIAL_RTT: Duration = Duration::from_millis(100);
@@ -102,8 +102,11 @@ pub(super) struct ConnectionConfig {
 impl ConnectionConfigs {
     /// Returns the configuration for a connection with `address`, on a node that already has `link_count` links.
     pub(super) fn select(&self, address: SocketAddr, link_count: usize) -> &ConnectionConfig {
-        let [first, further] =
-            if canonical(address).ip().is_loopback() { &self.loopback } else { &self.network };
+        let [first, further] = if canonical_address(address).ip().is_loopback() {
+            &self.loopback
+        } else {
+            &self.network
+        };
         if link_count < LINKS_PINGED_OFTEN { first } else { further }
     }
 }
@@ -116,7 +119,7 @@ pub(super) fn quic_configs(
     secret: &Secret,
     second_secret: Option<&Secret>,
     identity: &NodeIdentity,
-    emulated: bool,
+    is_emulated: bool,
 ) -> Result<QuicConfigs, IdentityError> {
     let tls = tls_configs(secret, second_secret, identity, crate::system::has_aes_instructions())?;
     let to_tls_error =
@@ -126,7 +129,7 @@ pub(super) fn quic_configs(
     let mut mtu_discovery = MtuDiscoveryConfig::default();
     mtu_discovery.upper_bound(NETWORK_PACKET_BYTES_MAX).minimum_change(MTU_DISCOVERY_STEP_BYTES);
     let configs_for = |has_large_mtu: bool| {
-        [1, FURTHER_LINKS_FACTOR].map(|factor| {
+        [1, FURTHER_LINKS_IDLE_FACTOR].map(|factor| {
             let mut transport_config = new_transport_config(factor);
             if has_large_mtu {
                 transport_config.initial_mtu(LOOPBACK_PACKET_BYTES).mtu_discovery_config(None)
@@ -136,7 +139,7 @@ pub(super) fn quic_configs(
             connection_config(Arc::clone(&client), Arc::clone(&server), transport_config)
         })
     };
-    let (network_has_large_mtu, loopback_has_large_mtu) = (false, !emulated);
+    let (network_has_large_mtu, loopback_has_large_mtu) = (false, !is_emulated);
     let connections = ConnectionConfigs {
         network: configs_for(network_has_large_mtu),
         loopback: configs_for(loopback_has_large_mtu),

@@ -17,7 +17,7 @@ use futures_util::task::AtomicWaker;
 use quinn::udp::{RecvMeta, Transmit};
 use serde::{Deserialize, Serialize};
 
-use super::emulation::canonical;
+use super::emulation::canonical_address;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 
@@ -73,7 +73,7 @@ struct Table {
 
 /// Returns the IP of `address` if it is a tunnel alias.
 pub(super) fn alias_of(address: SocketAddr) -> Option<Ipv4Addr> {
-    match canonical(address).ip() {
+    match canonical_address(address).ip() {
         IpAddr::V4(ip) if ip.octets()[0] == 0 => Some(ip),
         _ => None,
     }

@@ -52,7 +52,7 @@ pub(crate) struct UnlinkedPeer {
     age_seconds: f64,
 }
 
-pub(super) struct Unlinked {
+pub(super) struct UnlinkedTable {
     /// Keyed by the peer's address, or by the host name that does not resolve.
     entries: Mutex<BTreeMap<String, Entry>>,
     diagnosis_permits: Arc<Semaphore>,
@@ -62,11 +62,11 @@ struct Entry {
     node: Option<NodeId>,
     failure: LinkFailure,
     /// When the failure was last observed.
-    last_seen: Instant,
-    last_logged: Instant,
+    last_seen_at: Instant,
+    last_logged_at: Instant,
 }
 
-impl Unlinked {
+impl UnlinkedTable {
     pub(super) fn new() -> Self {
         Self {
             entries: Mutex::default(),
@@ -86,7 +86,7 @@ impl Unlinked {
         let address = address.to_string();
         let is_other_cluster = |failure: &LinkFailure| failure.kind == LinkFailure::OTHER_CLUSTER;
         let mut entries = self.entries.lock();
-        entries.retain(|_, entry| now.duration_since(entry.last_seen) < LIFETIME);
+        entries.retain(|_, entry| now.duration_since(entry.last_seen_at) < LIFETIME);
         let other_cluster_count =
             entries.values().filter(|entry| is_other_cluster(&entry.failure)).count();
         let is_full = entries.len() >= ENTRIES_MAX
@@ -100,15 +100,17 @@ impl Unlinked {
             }
             Some(old) => {
                 old.failure.kind != failure.kind
-                    && now.duration_since(old.last_logged) >= LOG_INTERVAL
+                    && now.duration_since(old.last_logged_at) >= LOG_INTERVAL
             }
         };
-        let last_logged = match entries.get(&address) {
-            Some(old) if !should_log => old.last_logged,
+        let last_logged_at = match entries.get(&address) {
+            Some(old) if !should_log => old.last_logged_at,
             _ => now,
         };
-        entries
-            .insert(address, Entry { node, failure: failure.clone(), last_seen: now, last_logged });
+        entries.insert(
+            address,
+            Entry { node, failure: failure.clone(), last_seen_at: now, last_logged_at },
+        );
         should_log
     }
 
@@ -125,7 +127,7 @@ impl Unlinked {
 impl Net {
     /// The peers that were seen lately and are not linked, by address.
     pub(crate) fn unlinked(&self) -> Vec<UnlinkedPeer> {
-        let (now, linked) = (self.now(), self.addresses());
+        let (now, linked) = (self.now(), self.peer_addresses());
         let is_linked = |address: &str, entry: &Entry| {
             entry.node.is_some_and(|node| linked.contains_key(&node))
                 || address
@@ -134,13 +136,13 @@ impl Net {
         };
         let entries = self.inner.unlinked.entries.lock();
         let current = entries.iter().filter(|(address, entry)| {
-            now.duration_since(entry.last_seen) < LIFETIME && !is_linked(address, entry)
+            now.duration_since(entry.last_seen_at) < LIFETIME && !is_linked(address, entry)
         });
         let peers = current.map(|(address, entry)| UnlinkedPeer {
             address: address.clone(),
             node: entry.node.map(|node| node.to_string()),
             obstacle: entry.failure.clone(),
-            age_seconds: now.duration_since(entry.last_seen).as_secs_f64(),
+            age_seconds: now.duration_since(entry.last_seen_at).as_secs_f64(),
         });
         peers.collect()
     }
@@ -164,14 +166,14 @@ impl Net {
     /// silence.
     pub(super) fn report_silence(&self, address: SocketAddr, node: Option<NodeId>) {
         let last_seen =
-            self.inner.unlinked.entries.lock().get(&address.to_string()).map(|it| it.last_seen);
+            self.inner.unlinked.entries.lock().get(&address.to_string()).map(|it| it.last_seen_at);
         if last_seen
             .is_some_and(|last_seen| self.now().duration_since(last_seen) < DIAGNOSIS_INTERVAL)
         {
             return;
         }
         let Some(permit) = self.inner.unlinked.diagnosis_permits.try_acquire_arc() else { return };
-        let (net, began) = (self.unguarded(), self.now());
+        let (net, began_at) = (self.non_owning(), self.now());
         task::spawn(async move {
             let failure =
                 LinkFailure::diagnose(net.local_address().ip(), address, PROBE_INTERVAL).await;
@@ -183,11 +185,11 @@ impl Net {
             // The result is stale if the peer has linked, or another failure was recorded, during the diagnosis.
             let is_stale = net.is_closing()
                 || net
-                    .addresses()
+                    .peer_addresses()
                     .into_iter()
                     .any(|(peer, peer_address)| peer_address == address || Some(peer) == node)
                 || (net.inner.unlinked.entries.lock().get(&address.to_string()))
-                    .is_some_and(|entry| entry.last_seen > began);
+                    .is_some_and(|entry| entry.last_seen_at > began_at);
             if !is_cut && !is_emulated && !is_stale {
                 net.report_link_failure(log::Level::Info, address, node, &failure);
             }
@@ -202,7 +204,7 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded_keeps_room_for_refusals_and_expires() {
-        let (table, now) = (Unlinked::new(), Instant::now());
+        let (table, now) = (UnlinkedTable::new(), Instant::now());
         let refusal = LinkFailure::refusal(RefusedReason::WrongSecret, "another secret");
         let count_logged = |from: usize, failure: &LinkFailure, now| {
             (from..from + 1000).filter(|address| table.record(address, None, failure, now)).count()

@@ -191,9 +191,10 @@ impl Membership {
                 self.on_traffic(from, now.since(at), now, output)
             }
             MembershipInput::Wake => {
-                let linked = self.peers.values().filter(|peer| peer.linked);
-                let silent = linked.clone().filter(|peer| peer.silent_since.is_some()).count();
-                self.clock.check_overload(linked.count(), silent);
+                let linked = self.peers.values().filter(|peer| peer.is_linked);
+                let silent_count =
+                    linked.clone().filter(|peer| peer.silent_since.is_some()).count();
+                self.clock.check_overload(linked.count(), silent_count);
                 if self.clock.may_check() {
                     self.swim.run_timers(self.local_now);
                     self.check_timeouts(now, output);
@@ -220,14 +221,14 @@ impl Membership {
 
     /// Sets the current round trip of every link. A [`MembershipInput::Wake`] must follow.
     pub(crate) fn set_round_trips(&mut self, links: impl IntoIterator<Item = (NodeId, Duration)>) {
-        let mut greatest = Duration::ZERO;
+        let mut greatest_slack = Duration::ZERO;
         for (node, round_trip) in links {
             let Some(peer) = self.peers.get_mut(&node) else { continue };
             // Add 50 % for jitter and for an estimate that lags.
             peer.set_slack(self.local_now, slack::of(round_trip) * 3 / 2);
-            greatest = greatest.max(peer.slack);
+            greatest_slack = greatest_slack.max(peer.slack);
         }
-        self.swim.set_slack(greatest, self.local_now);
+        self.swim.set_slack(greatest_slack, self.local_now);
     }
 
     /// Returns each remembered peer that has had a link, with its state and the time at which that state began.
@@ -237,7 +238,7 @@ impl Membership {
 
     /// Returns the current counters.
     pub fn counters(&self) -> MembershipCounters {
-        let (late_wakes, renewals) = (self.clock.late_wakes(), self.swim.renewals());
+        let (late_wakes, renewals) = (self.clock.late_wakes(), self.swim.renewal_count());
         MembershipCounters { late: late_wakes, renewals, ..self.counters }
     }
 
@@ -250,9 +251,9 @@ impl Membership {
         }
         let fresh = Peer::new(self.local_now, now);
         let peer = self.peers.entry(node).or_insert(fresh);
-        peer.link(self.local_now);
+        peer.on_link_up(self.local_now);
         // A new peer already has the state `Up`, but must be reported too.
-        let is_first_link = !std::mem::replace(&mut peer.reported_up, true);
+        let is_first_link = !std::mem::replace(&mut peer.was_reported_up, true);
         if peer.set_state(PeerState::Up, now) || is_first_link {
             output.events.push(MembershipEvent::Alive(node));
         }
@@ -263,7 +264,7 @@ impl Membership {
 
     fn on_link_down(&mut self, node: NodeId, now: Time, output: &mut MembershipOutput) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        peer.unlink(self.local_now);
+        peer.on_link_down(self.local_now);
         if peer.state == PeerState::Up && peer.set_state(PeerState::Suspected, now) {
             self.counters.suspected += 1;
             output.events.push(MembershipEvent::Suspected(node));
@@ -286,7 +287,7 @@ impl Membership {
         now: Time,
         output: &mut MembershipOutput,
     ) {
-        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.linked) else { return };
+        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.is_linked) else { return };
         // The local clock may run slower than real time (see `clock`), so scale `ago` to it.
         if peer.on_packet(self.local_now, ago / self.clock.slowdown())
             && peer.set_state(PeerState::Up, now)
@@ -304,7 +305,7 @@ impl Membership {
         output: &mut MembershipOutput,
     ) {
         // Ignore senders without a link, because only the link authenticates a sender.
-        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.linked) else { return };
+        let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.is_linked) else { return };
         let Ok(message) = wire::decode_datagram(from, self.me, bytes) else {
             self.counters.rubbish += 1;
             return;
@@ -327,13 +328,13 @@ impl Membership {
             DecodedDatagram::Swim { sender, receiver_renewal, mut updates, packet } => {
                 peer.renewal = peer.renewal.max(Some(sender.renewal));
                 // The highest renewal number under which the sender knows this node.
-                let mut our_renewal_there = Some(receiver_renewal);
+                let mut our_renewal_at_sender = Some(receiver_renewal);
                 // Pass on only updates about this node's current identity, or about an identity that its owner has sent
                 // us itself. A peer can then neither invent members nor take over an identity.
                 updates.retain(|update| {
                     let id = update.id();
                     if id.node == self.me {
-                        our_renewal_there = our_renewal_there.max(Some(id.renewal));
+                        our_renewal_at_sender = our_renewal_at_sender.max(Some(id.renewal));
                     }
                     let known_renewal = self.peers.get(&id.node).and_then(|peer| peer.renewal);
                     let is_our_identity =
@@ -343,7 +344,7 @@ impl Membership {
                 if let Ok(packet) = packet.with_updates(&updates) {
                     self.swim.on_packet(&packet, self.local_now);
                 }
-                self.raise_renewal_above(our_renewal_there.unwrap_or(0));
+                self.raise_renewal_above(our_renewal_at_sender.unwrap_or(0));
             }
         }
         self.on_traffic(from, Duration::ZERO, now, output);
@@ -364,7 +365,7 @@ impl Membership {
         if let Some(neighbour) = self.neighbour()
             && let Some(peer) = self.peers.get_mut(&neighbour)
             && peer.silent_since.is_none()
-            && self.local_now >= peer.last_seen + WATCH_AFTER
+            && self.local_now >= peer.last_packet_at + WATCH_AFTER
         {
             peer.start_pinging(self.local_now);
         }
@@ -379,7 +380,7 @@ impl Membership {
         if self.local_now >= self.announce_at {
             self.announce_at = self.local_now + ANNOUNCE_INTERVAL;
             let is_unknown_to_swim =
-                |peer: &Peer| peer.linked && !peer.swim.is_some_and(|it| it.is_active());
+                |peer: &Peer| peer.is_linked && !peer.swim.is_some_and(|it| it.is_active());
             let unknown_peers = self.peers.iter().filter(|(_, peer)| is_unknown_to_swim(peer));
             let unknown_peers: Vec<_> = unknown_peers
                 .map(|(node, peer)| Identity { node: *node, renewal: peer.renewal.unwrap_or(0) })
@@ -404,23 +405,23 @@ impl Membership {
         }
         let identity = peer.renewal.map(|renewal| Identity { node, renewal });
         let mut ping = None;
-        if peer.linked && peer.silent_since.is_some() && self.local_now >= peer.ping_at {
+        if peer.is_linked && peer.silent_since.is_some() && self.local_now >= peer.ping_at {
             peer.ping_at = self.local_now + PING_INTERVAL;
             ping = Some(wire::encode_ping(peer.suspected_incarnation()));
         }
-        let is_newly_suspected = peer.linked
-            && peer.silent_for(self.local_now) >= SUSPECT_AFTER * timeout_factor
+        let is_newly_suspected = peer.is_linked
+            && peer.unexcused_silence(self.local_now) >= SUSPECT_AFTER * timeout_factor
             && peer.set_state(PeerState::Suspected, now);
         if is_newly_suspected {
             self.counters.suspected += 1;
             output.events.push(MembershipEvent::Suspected(node));
-            peer.raised_suspicion = true;
+            peer.has_raised_suspicion = true;
         }
         let confirm_timeout =
-            if peer.linked { CONFIRM_AFTER } else { UNLINKED_AFTER } * timeout_factor;
+            if peer.is_linked { CONFIRM_AFTER } else { UNLINKED_AFTER } * timeout_factor;
         let refute_timeout = REFUTE_WITHIN * timeout_factor;
         let is_down = peer.state == PeerState::Suspected
-            && peer.silent_for(self.local_now)
+            && peer.unexcused_silence(self.local_now)
                 >= confirm_timeout + self.health.timeout_extension(self.local_now)
             && peer.is_down_in_swim(self.local_now, refute_timeout);
         if is_down && peer.set_state(PeerState::Down, now) {
@@ -445,7 +446,7 @@ impl Membership {
     fn neighbour(&self) -> Option<NodeId> {
         let after = self.peers.range(self.me..);
         let mut ring = after.chain(self.peers.range(..self.me));
-        ring.find(|(_, peer)| peer.linked && self.local_now >= peer.unwatched_until)
+        ring.find(|(_, peer)| peer.is_linked && self.local_now >= peer.unwatched_until)
             .map(|(node, _)| *node)
     }
 
@@ -466,8 +467,8 @@ impl Membership {
 
     /// Sends the datagrams that SWIM has queued, except to peers without a link.
     fn send_swim_datagrams(&mut self, output: &mut MembershipOutput) {
-        for (to, bytes) in self.swim.take_sends() {
-            if self.peers.get(&to).is_some_and(|peer| peer.linked) {
+        for (to, bytes) in self.swim.take_datagrams() {
+            if self.peers.get(&to).is_some_and(|peer| peer.is_linked) {
                 self.send(to, bytes, output);
             }
         }
@@ -487,10 +488,10 @@ impl Membership {
         let timeout_factor = self.clock.timeout_factor();
         let neighbour = self.neighbour().and_then(|node| self.peers.get(&node));
         let answering_neighbour = neighbour.filter(|peer| peer.silent_since.is_none());
-        let neighbour_ping_at = answering_neighbour.map(|peer| peer.last_seen + WATCH_AFTER);
+        let neighbour_ping_at = answering_neighbour.map(|peer| peer.last_packet_at + WATCH_AFTER);
         let silent_peer_deadlines = self.peers.values().filter_map(|peer| {
             let since = peer.silent_since.filter(|_| peer.state != PeerState::Down)?;
-            if peer.linked {
+            if peer.is_linked {
                 return Some(peer.ping_at);
             }
             // An unlinked peer that SWIM reports alive needs no timer until that changes.
@@ -502,7 +503,7 @@ impl Membership {
             (!is_alive_in_swim)
                 .then(|| health_check_at.unwrap_or(down_at.max(self.local_now + PING_INTERVAL)))
         });
-        let any_linked = self.peers.values().any(|peer| peer.linked);
+        let any_linked = self.peers.values().any(|peer| peer.is_linked);
         let announcement = any_linked.then_some(self.announce_at);
         let deadlines = self
             .swim
@@ -516,7 +517,7 @@ impl Membership {
 
     /// Passes the cluster size to SWIM, which retransmits updates more often in a larger cluster.
     fn update_swim_size(&mut self) {
-        self.swim.resize(self.peers.values().filter(|peer| peer.linked).count());
+        self.swim.resize(self.peers.values().filter(|peer| peer.is_linked).count());
     }
 
     /// Forgets the peer that has been unlinked longest, if `PEERS_MAX` is reached.
@@ -524,8 +525,9 @@ impl Membership {
         if self.peers.len() < PEERS_MAX {
             return;
         }
-        let unlinked = self.peers.iter().filter(|(_, peer)| !peer.linked);
-        let longest_absent = unlinked.min_by_key(|(_, peer)| peer.last_seen).map(|(node, _)| *node);
+        let unlinked = self.peers.iter().filter(|(_, peer)| !peer.is_linked);
+        let longest_absent =
+            unlinked.min_by_key(|(_, peer)| peer.last_packet_at).map(|(node, _)| *node);
         longest_absent.and_then(|node| self.peers.remove(&node));
     }
 }

@@ -18,9 +18,9 @@ use super::model::replica_state::ServiceState;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
     /// A read that needs only the keys that it names, and that the replica's mode does not refuse.
-    Lookup,
+    NamedKeysRead,
     /// Any other read.
-    Read,
+    OtherRead,
     /// `SET key value` without options, in the default database.
     Set,
     /// Any other write.
@@ -30,17 +30,17 @@ pub(crate) enum Access {
     /// `EXEC`, with the commands that were queued since `MULTI`.
     Transaction,
     /// Parks a blocked client.
-    Wait,
+    Park,
 }
 
 /// Where the task's shard is, as seen from the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Place {
+pub(crate) enum ExecutionSite {
     /// A replica on this node that executes tasks on its own copy, as in eventual mode.
     Local,
     /// A replica on this node that cannot execute tasks on its own: it is in strong mode, or it makes requests wait, as
     /// during a mode switch.
-    Logged,
+    Queueing,
     /// Another replica, to which the caller has only the shard's route.
     Remote,
 }
@@ -62,15 +62,17 @@ pub(crate) enum Path {
 
 /// The path of a task. With `accepts_stale`, a replica's own data will do for a read in strong mode.
 #[inline]
-pub(crate) fn path(access: Access, accepts_stale: bool, place: Place) -> Path {
-    match (place, access) {
-        (Place::Remote, _) => Path::Route,
-        (_, Access::Wait) => Path::Queue,
-        (Place::Local, Access::Lookup | Access::Watch) => Path::Read,
-        (Place::Local, Access::Set) => Path::Set,
-        (Place::Local, _) => Path::Execute,
-        (Place::Logged, Access::Lookup | Access::Read) if accepts_stale => Path::Read,
-        (Place::Logged, _) => Path::Queue,
+pub(crate) fn path(access: Access, accepts_stale: bool, site: ExecutionSite) -> Path {
+    match (site, access) {
+        (ExecutionSite::Remote, _) => Path::Route,
+        (_, Access::Park) => Path::Queue,
+        (ExecutionSite::Local, Access::NamedKeysRead | Access::Watch) => Path::Read,
+        (ExecutionSite::Local, Access::Set) => Path::Set,
+        (ExecutionSite::Local, _) => Path::Execute,
+        (ExecutionSite::Queueing, Access::NamedKeysRead | Access::OtherRead) if accepts_stale => {
+            Path::Read
+        }
+        (ExecutionSite::Queueing, _) => Path::Queue,
     }
 }
 
@@ -88,13 +90,13 @@ pub(crate) struct InFlightTasks {
 
 impl Access {
     /// Classifies a command by its row in the command table, before its task is built. A `Read` may turn out to be a
-    /// [`Self::Lookup`], and a `Write` a [`Self::Set`], which does not change when the task may start.
+    /// [`Self::NamedKeysRead`], and a `Write` a [`Self::Set`], which does not change when the task may start.
     #[inline]
     pub(crate) fn of_command(command: &Command) -> Self {
         match command.verb {
             Verb::Exec => Self::Transaction,
             Verb::Watch => Self::Watch,
-            _ if command.flags.has(Flags::READONLY) => Self::Read,
+            _ if command.flags.has(Flags::READONLY) => Self::OtherRead,
             _ => Self::Write,
         }
     }
@@ -111,7 +113,7 @@ impl Access {
     #[inline]
     pub(crate) fn of(task: &Task<'_>) -> Self {
         match &task.step {
-            Step::Wait(_) => Self::Wait,
+            Step::Wait(_) => Self::Park,
             Step::Batch { .. } => Self::Transaction,
             Step::Operation(Operation::Text(Text::Set {
                 key,
@@ -122,10 +124,12 @@ impl Access {
             })) if task.context.database == Database::DEFAULT => Self::of_set(key, value),
             step if step.is_write() => Self::Write,
             // These reads need more than their named keys, or are refused in eventual mode.
-            step if step.needs_whole_store() => Self::Read,
-            step if step.refusal(task.context.decides_locally, String::new).is_some() => Self::Read,
+            step if step.needs_whole_store() => Self::OtherRead,
+            step if step.refusal_text(task.context.decides_locally, String::new).is_some() => {
+                Self::OtherRead
+            }
             Step::Operation(Operation::Keys(Keys::Versions(_))) => Self::Watch,
-            _ => Self::Lookup,
+            _ => Self::NamedKeysRead,
         }
     }
 
@@ -134,10 +138,10 @@ impl Access {
     }
 }
 
-impl From<ServiceState> for Place {
+impl From<ServiceState> for ExecutionSite {
     #[inline]
     fn from(service: ServiceState) -> Self {
-        if service == ServiceState::Local { Self::Local } else { Self::Logged }
+        if service == ServiceState::Local { Self::Local } else { Self::Queueing }
     }
 }
 
@@ -176,7 +180,7 @@ impl InFlightTasks {
     /// Whether the run began with a write. Its later reads must then go through the log too, to stay in order with the
     /// writes.
     #[inline]
-    pub(crate) fn is_writing(self) -> bool {
+    pub(crate) fn began_with_write(self) -> bool {
         self.first.is_some_and(|(first, _)| first.is_write())
     }
 }
@@ -185,7 +189,8 @@ impl InFlightTasks {
 mod tests {
     use super::*;
 
-    const KINDS: [Access; 4] = [Access::Read, Access::Write, Access::Watch, Access::Transaction];
+    const KINDS: [Access; 4] =
+        [Access::OtherRead, Access::Write, Access::Watch, Access::Transaction];
 
     /// Returns which of [`KINDS`] may follow `first` during the same lock acquisition.
     fn followers(path: Path, first: Access) -> [bool; 4] {
@@ -195,12 +200,12 @@ mod tests {
 
     #[test]
     fn in_the_log_reads_follow_reads_or_writes_and_a_transaction_goes_alone() {
-        assert_eq!(followers(Path::Queue, Access::Read), [true, false, true, false]);
+        assert_eq!(followers(Path::Queue, Access::OtherRead), [true, false, true, false]);
         assert_eq!(followers(Path::Queue, Access::Write), [true, true, true, false]);
         assert_eq!(followers(Path::Queue, Access::Transaction), [false; 4]);
         let writing = InFlightTasks::default().admit(Access::Set, Path::Queue, 0).unwrap();
         assert_eq!(writing.admit(Access::Write, Path::Queue, 1), None, "a later lock acquisition");
-        assert_eq!(writing.admit(Access::Read, Path::Read, 0), None, "a stale read");
+        assert_eq!(writing.admit(Access::OtherRead, Path::Read, 0), None, "a stale read");
     }
 
     #[test]
@@ -210,15 +215,15 @@ mod tests {
         let selecting =
             InFlightTasks::default().admit(Access::Transaction, Path::Route, 0).unwrap();
         let selecting = InFlightTasks { has_select: true, ..selecting };
-        assert_eq!(selecting.admit(Access::Read, Path::Route, 0), None);
+        assert_eq!(selecting.admit(Access::OtherRead, Path::Route, 0), None);
     }
 
     #[test]
     fn strong_mode_answers_only_stale_reads_at_once() {
-        for access in KINDS.into_iter().chain([Access::Lookup, Access::Set, Access::Wait]) {
-            assert_eq!(path(access, false, Place::Logged), Path::Queue);
-            let is_read = matches!(access, Access::Lookup | Access::Read);
-            assert_eq!(path(access, true, Place::Logged) == Path::Read, is_read);
+        for access in KINDS.into_iter().chain([Access::NamedKeysRead, Access::Set, Access::Park]) {
+            assert_eq!(path(access, false, ExecutionSite::Queueing), Path::Queue);
+            let is_read = matches!(access, Access::NamedKeysRead | Access::OtherRead);
+            assert_eq!(path(access, true, ExecutionSite::Queueing) == Path::Read, is_read);
         }
     }
 }

@@ -22,7 +22,7 @@ use serde::Serialize;
 use super::admin::members::MemberState;
 use super::measure;
 use super::node::Node;
-use super::rpc::member::{Command, CommandOutput, CommandResult, Outcome, PeerError, Timed};
+use super::rpc::member::{Command, CommandOutput, CommandResult, Outcome, PeerError, TimedResult};
 use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Operation;
@@ -36,10 +36,10 @@ pub use local::LocalOptions;
 
 /// The members of a cluster. Clones are handles to the same one.
 #[derive(Clone, Debug)]
-pub struct Cluster(Arc<Members>);
+pub struct Cluster(Arc<ClusterInner>);
 
 #[derive(Debug)]
-struct Members {
+struct ClusterInner {
     /// All members of a local cluster. Otherwise only the observer.
     nodes: Vec<Node>,
     is_local: bool,
@@ -75,7 +75,7 @@ pub enum Presence {
 impl Cluster {
     /// Returns a handle that reaches the cluster of `node` over that node's links.
     pub fn of(node: Node) -> Self {
-        Self(Arc::new(Members {
+        Self(Arc::new(ClusterInner {
             nodes: vec![node],
             is_local: false,
             stopped_or_started: Signal::new(),
@@ -112,7 +112,7 @@ impl Cluster {
             Some(Peer { id: member.node.parse().ok()?, name: member.name, presence })
         });
         let mut peers: Vec<_> = members.collect();
-        crate::text::distinguish(peers.iter_mut().map(|peer| (peer.id, &mut peer.name)));
+        crate::text::make_names_unique(peers.iter_mut().map(|peer| (peer.id, &mut peer.name)));
         peers.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
         peers
     }
@@ -168,7 +168,7 @@ impl Cluster {
         peer: NodeId,
         operation: &Operation<'_>,
     ) -> Result<(Outcome, Range<Instant>), PeerError> {
-        let Timed { result, served } =
+        let TimedResult { result, served_during: served } =
             self.call_timed(peer, None, Command::execute(operation)?).await;
         match result? {
             CommandOutput::Executed(outcome) => Ok((outcome, served)),
@@ -178,14 +178,14 @@ impl Cluster {
 
     /// Returns the instant at which `peer` had received the write `dot` and all earlier ones of its origin. Waits up to
     /// `within` if it lacks them. A partitioned cluster needs the write's `shard`.
-    pub(crate) async fn arrival(
+    pub(crate) async fn arrival_time(
         &self,
         peer: NodeId,
         shard: Option<ShardId>,
         dot: Dot,
         within: Duration,
     ) -> Option<Instant> {
-        self.call_timed(peer, shard, Command::Hold(dot, within)).await.arrival()
+        self.call_timed(peer, shard, Command::Hold(dot, within)).await.arrived_at()
     }
 
     /// Returns the shard of `key`, if the cluster is partitioned.
@@ -229,11 +229,11 @@ impl Cluster {
 
     /// Sends a command that concerns the whole member, and no particular shard.
     async fn call(&self, peer: NodeId, command: Command) -> CommandResult {
-        self.call_at(peer, None, command).await
+        self.call_replica(peer, None, command).await
     }
 
     /// Sends a command to a member's replica of `shard`, or else to the whole member.
-    async fn call_at(
+    async fn call_replica(
         &self,
         peer: NodeId,
         shard: Option<ShardId>,
@@ -244,22 +244,27 @@ impl Cluster {
 
     /// Delivers a command, directly in a local cluster and otherwise over the observer's link. Also returns when the
     /// member worked on it.
-    async fn call_timed(&self, peer: NodeId, shard: Option<ShardId>, command: Command) -> Timed {
+    async fn call_timed(
+        &self,
+        peer: NodeId,
+        shard: Option<ShardId>,
+        command: Command,
+    ) -> TimedResult {
         let Some(observer) = self.observer() else {
             let began = Instant::now();
             let result = match self.local_node(peer) {
-                Ok(node) if node.net().is_offline() && command.needs_running() => {
+                Ok(node) if node.net().is_offline() && command.needs_running_member() => {
                     Err(PeerError::Stopped)
                 }
                 Ok(node) => measure::serve(node.admin(), shard, command).await,
                 Err(error) => Err(error),
             };
-            return Timed { result, served: began..Instant::now() };
+            return TimedResult { result, served_during: began..Instant::now() };
         };
         // Fail at once if a fault has cut the link. The connection stays up for a while after the cut, so a request
         // would be sent and then wait for its whole time limit.
         if observer.net().faults().iter().any(|(other, fault)| *other == peer && fault.cut) {
-            return Timed::failed(PeerError::Unreachable);
+            return TimedResult::failed(PeerError::Unreachable);
         }
         observer.host().timed_command(peer, shard, command).await
     }
@@ -269,7 +274,7 @@ impl Cluster {
         self.call_peers(self.peers(), None, command).await
     }
 
-    /// Like [`Self::call_at`] for several members, concurrently.
+    /// Like [`Self::call_replica`] for several members, concurrently.
     async fn call_peers(
         &self,
         peers: Vec<Peer>,
@@ -278,7 +283,7 @@ impl Cluster {
     ) -> Vec<(Peer, CommandResult)> {
         let spawn = |peer: Peer| {
             let (cluster, command, id) = (self.clone(), command.clone(), peer.id);
-            (peer, task::spawn(async move { cluster.call_at(id, shard, command).await }))
+            (peer, task::spawn(async move { cluster.call_replica(id, shard, command).await }))
         };
         let calls: Vec<_> = peers.into_iter().map(spawn).collect();
         let mut results = Vec::new();

@@ -163,7 +163,7 @@ impl Node {
     /// A dot does not name its shard, so this, [`Node::hold`] and [`Node::holders`] cannot find a write in a
     /// partitioned cluster. Use [`Db::wait_replicated`](crate::Db::wait_replicated) there.
     pub async fn wait(&self, dot: Dot, count: usize, deadline: Option<Instant>) -> usize {
-        self.home().wait(dot, count, deadline).await
+        self.home().wait_for_copies(dot, count, deadline).await
     }
 
     /// Waits until there are `count` live peers, or until `deadline` (`None`: forever). Returns the number of live
@@ -198,7 +198,7 @@ impl Node {
     /// # Errors
     /// As [`Node::synced`].
     pub async fn durable(&self, position: Position) -> Result<(), Stopped> {
-        self.home().durable(position).await
+        self.home().wait_durable(position).await
     }
 
     /// Returns the position up to which the journal is durable. On an in-memory node every position counts as durable.
@@ -227,7 +227,7 @@ impl Node {
 
     /// Waits until the disk has caught up, so that `is_crowded` is false.
     pub async fn uncrowded(&self) {
-        self.home().disk_caught_up().await;
+        self.home().wait_for_disk().await;
     }
 }
 
@@ -282,7 +282,7 @@ impl ShardGuard<'_> {
         moment: Moment,
     ) -> Option<Reply> {
         let task = operation.clone().into();
-        self.submit(Submission { in_order: true, ..Submission::new(token, &task, moment) })
+        self.submit(Submission { is_behind_write: true, ..Submission::new(token, &task, moment) })
             .map(Reply::from)
     }
 
@@ -309,7 +309,7 @@ impl ShardGuard<'_> {
         if let Reply::Written { dot, .. } | Reply::Operated { written: Some((_, dot)), .. } = reply
         {
             // Measures how long the write takes to converge, if a sample is due.
-            self.sample(Some(dot));
+            self.sample_write(Some(dot));
         }
         reply
     }
@@ -318,7 +318,7 @@ impl ShardGuard<'_> {
 /// Returns the dot of a write, or its failure as the released error type.
 fn dot_or_error(outcome: Outcome) -> Result<Option<Dot>, WriteError> {
     let dot = outcome.last_write().map(|(_, dot)| dot);
-    outcome.checked().map(|_| dot).map_err(|failure| match failure.without_details() {
+    outcome.into_checked_answer().map(|_| dot).map_err(|failure| match failure.without_details() {
         Failure::Command(why) => why.into(),
         Failure::Refused(why) => why.into(),
         Failure::OutOfMemory => Refusal::OutOfMemory.into(),

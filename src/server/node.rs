@@ -53,7 +53,7 @@ struct Parts {
     cluster_file: Arc<ClusterFile>,
     redis: Redis,
     /// The feeds of changes that peers' watches have opened at this node.
-    leases: Leases,
+    feed_leases: Leases,
     /// This node's part in a `compare --attach` session.
     probes: Arc<Probes>,
 }
@@ -106,18 +106,19 @@ impl Node {
         // if `config` does not say so.
         let clock_zero = options.epoch.unwrap_or_else(Instant::now);
         let consistency = options.consistency.unwrap_or(config.consistency);
-        let stored = config.storage.as_ref().and_then(|it| ClusterRecord::read(&it.directory));
-        let stored = stored.unwrap_or_default();
-        let expects_peers = config.expects_peers || stored.addresses().next().is_some();
+        let cluster_record =
+            config.storage.as_ref().and_then(|it| ClusterRecord::read(&it.directory));
+        let cluster_record = cluster_record.unwrap_or_default();
+        let expects_peers = config.expects_peers || cluster_record.addresses().next().is_some();
         let config = NodeConfig { consistency, expects_peers, ..config };
-        check_secret(&config, &stored)?;
+        check_secret(&config, &cluster_record)?;
         let levels = setup::supported_levels(&options)?;
         // Load the shards, and note what the network layer must know to accept or refuse links.
         let Loaded { config, layout, home: mut shard, data_shards, storage } =
             load_shards(config, options.layout).await?;
         let (durable, directory) = storage.unzip();
         let membership = Membership {
-            home: stored.membership.home,
+            home: cluster_record.membership.home,
             has_data: super::replica::has_data(&shard) || !data_shards.is_empty(),
             members: cluster_file::other_members(&shard),
         };
@@ -131,7 +132,7 @@ impl Node {
         let mut output = Output::default();
         shard.launch(host.now(), launch, &mut output);
         // `Guarded` is the state behind a replica's lock. Only the data shards of a partitioned cluster set `placed`.
-        let home = Guarded { shard, output, placed: None };
+        let home = Guarded { shard, output, data_shard: None };
         let sampler = Sampler::new(!options.skips_sampling);
         let replicas = Arc::new(Replicas::new(host, home, durable, sampler));
         let home = Arc::clone(&replicas.home);
@@ -145,20 +146,21 @@ impl Node {
                     (Arc::new(Unpartitioned(Arc::clone(&replicas))), Arc::new(single), None)
                 }
                 Some(layout) => {
-                    // `flag` is the mode that this node requests for the data shards, like `--consistency`. Eventual
+                    // `requested_mode` is the mode that this node requests for the data shards, like `--consistency`. Eventual
                     // mode in `NodeConfig` may be just the default, so it counts as a request only if `options` has it.
-                    let flag = options
+                    let requested_mode = options
                         .consistency
                         .or(Some(consistency).filter(|mode| *mode == Mode::Strong));
                     let template = Template::new(layout, launch, options.clock, levels);
-                    let partition = Partition::new(&replicas, template, flag);
+                    let partition = Partition::new(&replicas, template, requested_mode);
                     partition.install_recovered(data_shards)?;
                     let partitioned =
                         Arc::new(Partitioned::new(Arc::clone(&partition), members.clone()));
                     (partition, Arc::clone(&partitioned) as _, Some(partitioned))
                 }
             };
-        let parts = Parts::new(replicas, router, members, procedures, directory, &stored).await;
+        let parts =
+            Parts::new(replicas, router, members, procedures, directory, &cluster_record).await;
         // Open the links last, because peers' messages reach the parts from then on.
         if let Err(error) = parts.open_links(level, membership, options) {
             // Unlock the directory now, so that the caller can retry.
@@ -166,7 +168,7 @@ impl Node {
             parts.cluster_file.close();
             task::spawn_blocking(move || {
                 parts.admin.conflict_file.close();
-                home.abandon();
+                home.unlock_directory();
             })
             .await;
             return Err(error.into());
@@ -174,7 +176,7 @@ impl Node {
         parts.evictor.start();
         home.start();
         partitioned.iter().for_each(Partitioned::start);
-        stored
+        cluster_record
             .addresses()
             .for_each(|(member, address)| home.host.net().dial_remembered(member, address));
         parts.spawn_periodic_tasks();
@@ -201,8 +203,8 @@ impl Node {
             node.admin().conflict_file.close();
             // Journal a clean shutdown of each data shard (`placed`), and then of the home shard, which closes the
             // journal.
-            node.replicas().placed().iter().for_each(|replica| replica.record_end());
-            node.home().end();
+            node.replicas().all_but_home().iter().for_each(|replica| replica.record_shutdown());
+            node.home().shut_down_journal();
         })
         .await;
     }
@@ -262,7 +264,7 @@ impl Parts {
         members: Members,
         procedures: Arc<dyn Procedures>,
         directory: Option<Directory>,
-        stored: &ClusterRecord,
+        cluster_record: &ClusterRecord,
     ) -> Arc<Self> {
         let home = Arc::clone(&replicas.home);
         let evictor = Arc::new(Evictor::new(&replicas));
@@ -277,14 +279,21 @@ impl Parts {
             requests: Requests::new(router),
             members,
             procedures,
-            outage: Default::default(),
+            outage_text: Default::default(),
         });
-        let cluster_file = Arc::new(ClusterFile::new(home, directory, stored.clone()));
+        let cluster_file = Arc::new(ClusterFile::new(home, directory, cluster_record.clone()));
         // If the node was stopped during a `compare --attach` session, its store still has a key that marks the
         // session. Read that key before the links open, or a peer's cleanup could delete it first.
         let probes = Probes::resume(&admin);
         let redis = Redis::new(&admin);
-        Arc::new(Self { admin, evictor, cluster_file, redis, leases: Leases::default(), probes })
+        Arc::new(Self {
+            admin,
+            evictor,
+            cluster_file,
+            redis,
+            feed_leases: Leases::default(),
+            probes,
+        })
     }
 
     fn spawn_periodic_tasks(&self) {
@@ -296,11 +305,11 @@ impl Parts {
 }
 
 /// Requires a secret if other machines can reach the node. Warns if only an earlier start had one.
-fn check_secret(config: &NodeConfig, stored: &ClusterRecord) -> Result<(), StartError> {
+fn check_secret(config: &NodeConfig, cluster_record: &ClusterRecord) -> Result<(), StartError> {
     if config.secret.is_none() && !config.listen.ip().is_loopback() {
         return Err(StartError::NeedsSecret { listen: config.listen });
     }
-    if config.secret.is_none() && stored.had_secret() {
+    if config.secret.is_none() && cluster_record.had_secret() {
         log::warn!(
             "the data directory was used with a secret; without it, this node reaches none of those members"
         );
@@ -308,19 +317,34 @@ fn check_secret(config: &NodeConfig, stored: &ClusterRecord) -> Result<(), Start
     Ok(())
 }
 
-/// Recovers the shards from the data directory. Without one, creates an empty home shard for the `wanted` layout.
-async fn load_shards(mut config: NodeConfig, wanted: Option<Layout>) -> Result<Loaded, StartError> {
+/// Recovers the shards from the data directory. Without one, creates an empty home shard for the `wanted_layout` layout.
+async fn load_shards(
+    mut config: NodeConfig,
+    wanted_layout: Option<Layout>,
+) -> Result<Loaded, StartError> {
     let Some(storage) = config.storage.clone() else {
-        let layout_and_shard = wanted.map(|layout| (layout, CONTROL));
+        let layout_and_shard = wanted_layout.map(|layout| (layout, CONTROL));
         let home = Shard::new(shard_config(&config, config.identity.node_id(), layout_and_shard)?);
-        return Ok(Loaded { config, layout: wanted, home, data_shards: Vec::new(), storage: None });
+        return Ok(Loaded {
+            config,
+            layout: wanted_layout,
+            home,
+            data_shards: Vec::new(),
+            storage: None,
+        });
     };
     task::spawn_blocking(move || {
         // This makes the new incarnation unique, even among copies of one data directory.
-        let random = random()? as u32;
+        let origin_seed = random()? as u32;
         let shard_config = |id, layout_and_shard| shard_config(&config, id, layout_and_shard);
-        let RecoveredNode { durable, directory, identity, layout, home, others } =
-            durable::recover_node(&storage, &config.identity, wanted, shard_config, random)?;
+        let RecoveredNode { durable, directory, identity, layout, home, data_shards: others } =
+            durable::recover_node(
+                &storage,
+                &config.identity,
+                wanted_layout,
+                shard_config,
+                origin_seed,
+            )?;
         config.identity = identity;
         let storage = Some((Arc::new(durable), directory));
         Ok(Loaded { config, layout, home, data_shards: others, storage })

@@ -6,14 +6,14 @@
 //! whose loss its peers may not have noticed.
 //!
 //! A pair's connections are numbered from 1. The network knows the real connection, and each node records in
-//! `Node::connections` the number that it believes to be up, or 0 for none.
+//! `Machine::believed_connections` the number that it believes to be up, or 0 for none.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::happening::Happening;
 use super::schedule::{Scheduled, to_u32};
-use super::world::{Node, World};
+use super::world::{Machine, World};
 
 /// The longest delay before a node dials a reachable peer.
 const REDIAL_MAX: Duration = Duration::from_millis(500);
@@ -25,7 +25,7 @@ impl World {
         let ids = Arc::new((0..self.nodes.len()).map(|node| self.id(node)).collect::<Vec<_>>());
         self.network.connect_all();
         for node in 0..self.nodes.len() {
-            self.nodes[node].connections.fill(1);
+            self.nodes[node].believed_connections.fill(1);
             self.with_host(node, |host| host.assume_links(Arc::clone(&ids), round_trip));
         }
     }
@@ -48,7 +48,7 @@ impl World {
         if one == other {
             return;
         }
-        let is_paused = self.nodes[one].paused || self.nodes[other].paused;
+        let is_paused = self.nodes[one].is_paused || self.nodes[other].is_paused;
         let is_stuck = is_paused || self.network.is_cut(self.now, one, other);
         let newly_stuck_at = self.network.set_stuck(self.now, one, other, is_stuck);
         let is_connected = self.network.is_connected(one, other);
@@ -69,11 +69,11 @@ impl World {
     /// ends.
     pub(super) fn apply_profile_cuts(&mut self, one: usize, other: usize) {
         self.reevaluate_link(one, other);
-        let forward = self.network.profile_link(one, other);
-        let back = self.network.profile_link(other, one);
+        let forward_link = self.network.profile_link(one, other);
+        let backward_link = self.network.profile_link(other, one);
         let now = self.network.profile_time(self.now);
-        let cuts = forward.cuts.iter().chain(&back.cuts);
-        let next = cuts.filter_map(|cut| {
+        let cuts = forward_link.cuts.iter().chain(&backward_link.cuts);
+        let change_times = cuts.filter_map(|cut| {
             // A cut may repeat periodically. Its next change is the start or the end of its current occurrence, or the
             // start of the next one.
             let period = cut.every.unwrap_or_default().as_nanos();
@@ -85,9 +85,9 @@ impl World {
             let changes = [Some(start), Some(start + cut.length), next_start];
             changes.into_iter().flatten().filter(|at| *at > now).min()
         });
-        if let Some(next) = next.min() {
+        if let Some(next_change) = change_times.min() {
             let entry = Scheduled::ProfileCutChanges(to_u32(one), to_u32(other));
-            self.schedule.push(self.now + (next - now), entry);
+            self.schedule.push(self.now + (next_change - now), entry);
         }
     }
 
@@ -114,7 +114,7 @@ impl World {
 
     /// Makes `node` learn after `wait` that its current connection to `peer` has ended.
     pub(super) fn schedule_peer_down(&mut self, node: usize, peer: usize, wait: Duration) {
-        let connection = self.network.connection(node, peer);
+        let connection = self.network.connection_number(node, peer);
         let entry = Scheduled::PeerDown { node: to_u32(node), peer: to_u32(peer), connection };
         self.schedule.push(self.now + wait, entry);
     }
@@ -127,7 +127,7 @@ impl World {
 
     /// Completes a dial, unless the nodes are connected already or cannot connect now, and notifies both ends.
     pub(super) fn connect(&mut self, one: usize, other: usize) {
-        let is_responsive = |node: &Node| node.is_up() && !node.paused;
+        let is_responsive = |node: &Machine| node.is_up() && !node.is_paused;
         let pair = [&self.nodes[one], &self.nodes[other]];
         // One end must be a seed node or a member. Otherwise neither would know the other's address.
         let can_connect =
@@ -139,9 +139,10 @@ impl World {
             return;
         }
         self.network.connect(one, other);
-        let connection = self.network.connection(one, other);
+        let connection = self.network.connection_number(one, other);
         for (node, peer) in [(one, other), (other, one)] {
-            let previous = std::mem::replace(&mut self.nodes[node].connections[peer], connection);
+            let previous =
+                std::mem::replace(&mut self.nodes[node].believed_connections[peer], connection);
             // If the node has not noticed the loss of its previous connection, report that loss first.
             if previous != 0 {
                 let peer_down = Box::new(Happening::PeerDown { node, peer }.into());

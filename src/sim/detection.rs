@@ -41,7 +41,7 @@ pub struct Told {
     pub event: MembershipEvent,
 }
 
-/// An entry of the event queue. `link` is a link's number, as in `Detection::links`.
+/// An entry of the event queue. `link` is a link's number, as in `Detection::link_numbers`.
 #[derive(Clone, Debug)]
 enum Scheduled {
     Wake {
@@ -88,14 +88,14 @@ pub struct Detection {
     link_profile: Arc<Link>,
     /// The links that are up, by pair of nodes with the lower index first. The value distinguishes a link from the
     /// pair's earlier ones.
-    links: BTreeMap<(usize, usize), u32>,
+    link_numbers: BTreeMap<(usize, usize), u32>,
     last_link_number: u32,
     /// The (sender, receiver) directions that are cut.
     cuts: BTreeSet<(usize, usize)>,
     queue: Schedule<Scheduled>,
     events: Vec<Told>,
     /// The bytes of all datagrams sent so far.
-    bytes: u64,
+    sent_bytes: u64,
 }
 
 impl Detection {
@@ -119,12 +119,12 @@ impl Detection {
             indexes,
             directions: BTreeMap::new(),
             link_profile,
-            links: BTreeMap::new(),
+            link_numbers: BTreeMap::new(),
             last_link_number: 0,
             cuts: BTreeSet::new(),
             queue: Schedule::new(),
             events: Vec::new(),
-            bytes: 0,
+            sent_bytes: 0,
         };
         for a in 0..nodes {
             for b in a + 1..nodes {
@@ -148,7 +148,7 @@ impl Detection {
 
     /// UDP bytes of all datagrams sent so far, without QUIC's own acknowledgements.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.sent_bytes
     }
 
     /// Returns the counters of a node's detector.
@@ -189,7 +189,7 @@ impl Detection {
         member.is_alive = true;
         for peer in (0..self.members.len()).filter(|peer| *peer != node) {
             // The peer learns of the old link's end from the restarted node's dial, so it need not wait for a timeout.
-            if let Some(link) = self.links.remove(&pair(node, peer)) {
+            if let Some(link) = self.link_numbers.remove(&pair(node, peer)) {
                 self.schedule(Duration::ZERO, Scheduled::Unlinked { node: peer, peer: node, link });
             }
             self.schedule(REDIAL_AFTER, Scheduled::Connect(node, peer));
@@ -265,7 +265,7 @@ impl Detection {
                 }
             }
             Scheduled::Datagram { from, to, link, bytes } => {
-                if self.links.get(&pair(from, to)) == Some(&link)
+                if self.link_numbers.get(&pair(from, to)) == Some(&link)
                     && let Some(from) = self.ids.get(from).copied()
                 {
                     self.handle(to, MembershipInput::Datagram { from, bytes: &bytes });
@@ -274,7 +274,7 @@ impl Detection {
             Scheduled::Unlinked { node, peer, link } => {
                 // If the pair has a newer link by now, skip this entry. The detector would take it for the end of that
                 // link.
-                if self.links.get(&pair(node, peer)).is_none_or(|newer| *newer == link)
+                if self.link_numbers.get(&pair(node, peer)).is_none_or(|newer| *newer == link)
                     && let Some(peer) = self.ids.get(peer).copied()
                 {
                     self.handle(node, MembershipInput::Unlinked(peer));
@@ -295,7 +295,7 @@ impl Detection {
         else {
             return;
         };
-        if !a_is_alive || !b_is_alive || self.links.contains_key(&pair(a, b)) {
+        if !a_is_alive || !b_is_alive || self.link_numbers.contains_key(&pair(a, b)) {
             return;
         }
         let is_reachable = !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a));
@@ -303,7 +303,7 @@ impl Detection {
             return self.schedule(REDIAL_AFTER, Scheduled::Connect(a, b));
         }
         self.last_link_number += 1;
-        self.links.insert(pair(a, b), self.last_link_number);
+        self.link_numbers.insert(pair(a, b), self.last_link_number);
         for (node, peer) in [(a, b), (b, a)] {
             if let Some(peer) = self.ids.get(peer).copied() {
                 self.handle(node, MembershipInput::Linked(peer));
@@ -330,7 +330,8 @@ impl Detection {
         if matches!(input, MembershipInput::Wake) {
             // A detector expects its links' round trips before each wake-up.
             let linked = self.ids.iter().enumerate();
-            let linked = linked.filter(|(peer, _)| self.links.contains_key(&pair(node, *peer)));
+            let linked =
+                linked.filter(|(peer, _)| self.link_numbers.contains_key(&pair(node, *peer)));
             member.detector.set_round_trips(linked.map(|(peer, id)| {
                 let direction = self.directions.get(&(node, peer));
                 let latency = direction
@@ -357,8 +358,8 @@ impl Detection {
 
     fn send(&mut self, from: usize, to: NodeId, bytes: Vec<u8>) {
         let Some(to) = self.place(to) else { return };
-        let Some(link) = self.links.get(&pair(from, to)).copied() else { return };
-        self.bytes += bytes.len() as u64 + OVERHEAD_BYTES;
+        let Some(link) = self.link_numbers.get(&pair(from, to)).copied() else { return };
+        self.sent_bytes += bytes.len() as u64 + OVERHEAD_BYTES;
         if self.cuts.contains(&(from, to)) {
             return;
         }
@@ -380,7 +381,7 @@ impl Detection {
     /// Closes a link from one side, and schedules a new dial.
     fn close_link(&mut self, node: usize, peer: NodeId) {
         let Some(peer) = self.place(peer) else { return };
-        let Some(link) = self.links.remove(&pair(node, peer)) else { return };
+        let Some(link) = self.link_numbers.remove(&pair(node, peer)) else { return };
         self.schedule(Duration::ZERO, Scheduled::Unlinked { node, peer, link });
         self.schedule(
             self.link_profile.latency,
@@ -396,7 +397,7 @@ impl std::fmt::Debug for Detection {
     }
 }
 
-/// Returns the key of two nodes' link in `Detection::links`.
+/// Returns the key of two nodes' link in `Detection::link_numbers`.
 fn pair(a: usize, b: usize) -> (usize, usize) {
     (a.min(b), a.max(b))
 }

@@ -24,8 +24,8 @@ pub(super) struct Disk {
     /// Each frame's shard and records. `None` deletes the shard's replica.
     frames: Vec<(ShardId, Option<Vec<u8>>)>,
     /// The position up to which frames survive any crash.
-    durable: usize,
-    /// The position that the latest sync covers. It is beyond `durable` while that sync runs.
+    durable_end: usize,
+    /// The position that the latest sync covers. It is beyond `durable_end` while that sync runs.
     sync_end: usize,
     /// How many frames were durable when the disk was last copied.
     copy_end: Option<usize>,
@@ -38,8 +38,8 @@ impl Disk {
         self.frames.len()
     }
 
-    pub(super) fn durable(&self) -> usize {
-        self.durable
+    pub(super) fn durable_end(&self) -> usize {
+        self.durable_end
     }
 
     /// Appends one frame for each of `Append::pieces`, the units that a journal must keep or lose as a whole. Panics if
@@ -55,7 +55,7 @@ impl Disk {
     }
 
     pub(super) fn is_syncing(&self) -> bool {
-        self.sync_end > self.durable
+        self.sync_end > self.durable_end
     }
 
     /// Starts a sync of all frames, unless they are durable already. Returns the sync's random duration and the
@@ -65,7 +65,7 @@ impl Disk {
         duration_max: Duration,
         rng: &mut fastrand::Rng,
     ) -> Option<(Duration, usize)> {
-        if self.durable == self.end() {
+        if self.durable_end == self.end() {
             return None;
         }
         self.sync_end = self.end();
@@ -78,17 +78,17 @@ impl Disk {
 
     /// Makes the frames up to `position` durable.
     pub(super) fn complete_sync(&mut self, position: usize) {
-        self.durable = self.durable.max(position);
+        self.durable_end = self.durable_end.max(position);
     }
 
     /// Keeps what is durable and a random part of what follows.
     pub(super) fn crash(&mut self, rng: &mut fastrand::Rng) {
-        self.truncate(rng.usize(self.durable..=self.end()));
+        self.truncate(rng.usize(self.durable_end..=self.end()));
     }
 
     /// Takes a copy of the durable frames, for `restore_copy`. Frames are only appended, so their number suffices.
     pub(super) fn take_copy(&mut self) {
-        self.copy_end = Some(self.durable);
+        self.copy_end = Some(self.durable_end);
     }
 
     /// Rolls back to the latest copy, if there is one.
@@ -96,15 +96,15 @@ impl Disk {
         self.truncate(self.copy_end.unwrap_or(self.end()));
     }
 
-    /// Replays the frames before position `end`, and returns the recovered state of each shard that is `wanted`.
+    /// Replays the frames before position `end`, and returns the recovered state of each shard that is `is_wanted`.
     pub(super) fn recover(
         &self,
         end: usize,
         hash_seed: u64,
-        wanted: impl Fn(ShardId) -> bool,
+        is_wanted: impl Fn(ShardId) -> bool,
     ) -> BTreeMap<ShardId, Recovery> {
         let mut recoveries = BTreeMap::new();
-        for (shard, frame) in self.frames[..end].iter().filter(|(shard, _)| wanted(*shard)) {
+        for (shard, frame) in self.frames[..end].iter().filter(|(shard, _)| is_wanted(*shard)) {
             let Some(records) = frame else {
                 recoveries.remove(shard);
                 continue;
@@ -122,6 +122,6 @@ impl Disk {
 
     fn truncate(&mut self, frames: usize) {
         self.frames.truncate(frames);
-        (self.durable, self.sync_end) = (self.end(), self.end());
+        (self.durable_end, self.sync_end) = (self.end(), self.end());
     }
 }

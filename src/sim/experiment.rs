@@ -114,7 +114,7 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
     let keeps_sent = false;
     let mut world = World::new(plan, keeps_sent);
     let mut conflict_losers = BTreeSet::new();
-    let (mut converged, mut answered) = (false, 0);
+    let (mut has_converged, mut reply_count) = (false, 0);
     while world.now() < deadline {
         // Convergence is not checked before the last write.
         let poll_at = if world.now() < load_start + last_write_at {
@@ -127,7 +127,7 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
             let node = happening.node().unwrap_or_default();
             world.perform(happening);
             let at = world.now().since(load_start);
-            answered += world.output().reply.len();
+            reply_count += world.output().reply.len();
             for (token, reply) in &world.output().reply {
                 if let Reply::Written { stamp, .. } = *reply {
                     // The plan has one act for each write, so the act's index is the write's.
@@ -144,13 +144,13 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
                 }
             }
         }
-        if world.is_converged() && answered >= experiment.writes.len() {
-            converged = true;
+        if world.is_converged() && reply_count >= experiment.writes.len() {
+            has_converged = true;
             break;
         }
     }
     Outcome {
-        converged,
+        converged: has_converged,
         lasted: world.now().since(load_start),
         tally: *world.tally(),
         conflicts: conflict_losers.len(),
@@ -182,7 +182,7 @@ impl Experiment {
                 .max(wires.latency_max(self.nodes) * self.warm_up_round_trips() * 2),
             encode: false,
             acts: self.writes.iter().map(to_act).collect(),
-            ..Plan::idle(self.profile.name(), self.seed, self.nodes, self.settings, wires)
+            ..Plan::without_acts(self.profile.name(), self.seed, self.nodes, self.settings, wires)
         }
     }
 }

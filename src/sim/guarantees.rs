@@ -32,7 +32,7 @@ use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::Token;
 
 /// The lock's key. The marks share its hash tag, so they are in the same shard.
-const LOCK: &str = "{promise}lock";
+const LOCK_KEY: &str = "{promise}lock";
 const TTL: Duration = Duration::from_millis(600);
 
 /// A tolerance, because each clock reading that goes into an expiry time is rounded down to milliseconds.
@@ -55,7 +55,7 @@ pub(super) struct GuaranteeChecker {
     /// Indexed by token, counted from `TOKEN_BASE`.
     requests: Vec<Request>,
     /// The marks that have not appeared and may still do so, by the index of their request.
-    marks: BTreeMap<usize, PendingMark>,
+    pending_marks: BTreeMap<usize, PendingMark>,
     /// The nodes that have no connection to any peer. A node is added only if it has a pending mark.
     isolated_nodes: BTreeMap<usize, Isolation>,
     /// The locks that were granted.
@@ -65,7 +65,7 @@ pub(super) struct GuaranteeChecker {
     lacks_clock_majority: bool,
     /// When the virtual machine resumes from a pause that this client has scheduled. The client then requests the lock
     /// there.
-    resumes_at: Option<Time>,
+    virtual_machine_resumes_at: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -131,9 +131,13 @@ impl GuaranteeChecker {
         };
         // If the virtual machine has just resumed from this client's pause, request the lock there, while it still
         // relies on clock readings from before the pause.
-        let resumed_machine =
-            self.resumes_at.take_if(|at| *at < now).and(world.setup.virtual_machine);
-        let Some(node) = resumed_machine.or_else(|| world.any_node(None)) else { return };
+        let resumed_machine = self
+            .virtual_machine_resumes_at
+            .take_if(|at| *at < now)
+            .and(world.setup.virtual_machine_node);
+        let Some(node) = resumed_machine.or_else(|| world.random_responsive_node(None)) else {
+            return;
+        };
         let has_level = world.shard(node).is_some_and(|it| it.wire_level() >= LEVEL_28);
         if !has_level
             || !world.is_responsive(node)
@@ -143,17 +147,19 @@ impl GuaranteeChecker {
         }
         // Kinds 0 and 1 request the lock, 2 is a read, and 3 and 4 write a mark. At a virtual machine, kind 1 is
         // followed by a pause.
-        let (number, kind) = (self.requests.len(), world.network.rng().u8(..5));
+        let (request_index, kind) = (self.requests.len(), world.network.rng().u8(..5));
         let kind = if resumed_machine.is_some() { 0 } else { kind };
-        if kind == 1 && world.setup.virtual_machine == Some(node) {
+        if kind == 1 && world.setup.virtual_machine_node == Some(node) {
             self.schedule_brief_pause(world, node);
         }
         let command = match kind {
-            0 | 1 => Command::new(["SET", LOCK, "held", "NX", "PX", &TTL.as_millis().to_string()]),
+            0 | 1 => {
+                Command::new(["SET", LOCK_KEY, "held", "NX", "PX", &TTL.as_millis().to_string()])
+            }
             2 => Command::new(["GET", &mark_key(0)]),
             _ => {
-                self.marks.insert(number, PendingMark::default());
-                Command::new(["SET", &mark_key(number), "mark"])
+                self.pending_marks.insert(request_index, PendingMark::default());
+                Command::new(["SET", &mark_key(request_index), "mark"])
             }
         };
         self.requests.push(Request {
@@ -164,7 +170,7 @@ impl GuaranteeChecker {
             is_lock: kind < 2,
         });
         world.with_host(node, |host| {
-            host.submit(vec![(Token(TOKEN_BASE + number as u64), command)])
+            host.submit(vec![(Token(TOKEN_BASE + request_index as u64), command)])
         });
     }
 
@@ -180,8 +186,8 @@ impl GuaranteeChecker {
         self.check_marks(world)?;
         let own_tokens = TOKEN_BASE..TOKEN_BASE + self.requests.len() as u64;
         for (token, reply) in replies.extract_if(.., |(token, _)| own_tokens.contains(&token.0)) {
-            let number = (token.0 - TOKEN_BASE) as usize;
-            let request = self.requests[number];
+            let request_index = (token.0 - TOKEN_BASE) as usize;
+            let request = self.requests[request_index];
             match reply {
                 // The guarantees do not span a mode switch, so ignore the reply.
                 _ if newest_epoch(world) != Some(request.epoch) => {}
@@ -196,10 +202,13 @@ impl GuaranteeChecker {
                     }
                 }
                 ClientReply::Unknown => {
-                    _ = self.marks.entry(number).and_modify(|it| it.given_up_at = Some(world.now()))
+                    _ = self
+                        .pending_marks
+                        .entry(request_index)
+                        .and_modify(|it| it.given_up_at = Some(world.now()))
                 }
                 // The request was refused, so its mark needs no tracking.
-                _ => _ = self.marks.remove(&number),
+                _ => _ = self.pending_marks.remove(&request_index),
             }
         }
         Ok(())
@@ -211,19 +220,19 @@ impl GuaranteeChecker {
     fn schedule_brief_pause(&mut self, world: &mut World, node: usize) {
         let begin = world.now() + CLOCK_STOP_MIN / 2;
         let end = begin + CLOCK_STOP_MIN + world.random_delay(CLOCK_STOP_MIN);
-        if self.resumes_at.is_none() && end < world.faults_end() {
+        if self.virtual_machine_resumes_at.is_none() && end < world.faults_end() {
             world.add_act(begin, Act::Pause(node));
             world.add_act(end, Act::Resume(node));
-            self.resumes_at = Some(end);
+            self.virtual_machine_resumes_at = Some(end);
         }
     }
 
     /// Updates which nodes are isolated and which marks are pending. Fails `past` if a settled mark has appeared.
     fn check_marks(&mut self, world: &World) -> Result<(), CheckFailure> {
         let wrong_clock_node = world.setup.wrong_clock.map(|(node, _)| node);
-        if let Some(node) = wrong_clock_node.or(world.setup.virtual_machine) {
+        if let Some(node) = wrong_clock_node.or(world.setup.virtual_machine_node) {
             self.lacks_clock_majority |= lock_replicas(world).any(|replica| {
-                replica.ledger().voter_set.len() < 3 && replica.votes(world.id(node))
+                replica.ledger().voter_set.len() < 3 && replica.is_voter(world.id(node))
             });
         }
         let is_isolated = |node| {
@@ -231,20 +240,25 @@ impl GuaranteeChecker {
                 .all(|peer| peer == node || !world.network.is_connected(node, peer))
         };
         self.isolated_nodes.retain(|node, _| is_isolated(*node));
-        for number in Vec::from_iter(self.marks.keys().copied()) {
-            let Request { node, epoch, .. } = self.requests[number];
-            let key = mark_key(number);
+        for request_index in Vec::from_iter(self.pending_marks.keys().copied()) {
+            let Request { node, epoch, .. } = self.requests[request_index];
+            let key = mark_key(request_index);
             // A mark has no TTL, so the time of the read does not matter.
             let has_mark =
                 |replica: &Shard| replica.store().reader().contains(key.as_bytes(), WallTime(0));
             if newest_epoch(world) != Some(epoch) {
-                self.marks.remove(&number);
+                self.pending_marks.remove(&request_index);
             } else if lock_replicas(world).any(has_mark) {
-                if let Some(settled_at) = self.marks.remove(&number).and_then(|it| it.settled_at) {
-                    let late = world.now().since(settled_at);
+                if let Some(settled_at) =
+                    self.pending_marks.remove(&request_index).and_then(|it| it.settled_at)
+                {
+                    let delay = world.now().since(settled_at);
                     return Err((
                         "past",
-                        format!("{key} of n{} took effect {late:?} after it was settled", node + 1),
+                        format!(
+                            "{key} of n{} took effect {delay:?} after it was settled",
+                            node + 1
+                        ),
                     ));
                 }
             } else if is_isolated(node) {
@@ -255,27 +269,27 @@ impl GuaranteeChecker {
         Ok(())
     }
 
-    /// Records which pending marks are settled now that the request `served` has succeeded.
-    fn settle_marks(&mut self, world: &World, served: Request) {
-        self.isolated_nodes.remove(&served.node);
+    /// Records which pending marks are settled now that the request `served_request` has succeeded.
+    fn settle_marks(&mut self, world: &World, served_request: Request) {
+        self.isolated_nodes.remove(&served_request.node);
         for isolation in self.isolated_nodes.values_mut() {
-            if served.sent_at > isolation.since + world.plan().detection {
+            if served_request.sent_at > isolation.since + world.plan().detection {
                 isolation.others_served_at.get_or_insert(world.now());
             }
         }
-        for (number, mark) in &mut self.marks {
-            let Request { node, incarnation, .. } = self.requests[*number];
-            let is_given_up = mark.given_up_at.is_some_and(|at| at < served.sent_at);
-            let is_settled_by_own_node =
-                is_given_up && (node, incarnation) == (served.node, served.incarnation);
+        for (request_index, mark) in &mut self.pending_marks {
+            let Request { node, incarnation, .. } = self.requests[*request_index];
+            let is_given_up = mark.given_up_at.is_some_and(|at| at < served_request.sent_at);
+            let is_settled_by_own_node = is_given_up
+                && (node, incarnation) == (served_request.node, served_request.incarnation);
             let is_cut_off = self
                 .isolated_nodes
                 .get(&node)
                 .and_then(|isolation| isolation.others_served_at)
-                .is_some_and(|at| at + CUTOFF_TIME <= served.sent_at);
+                .is_some_and(|at| at + CUTOFF_TIME <= served_request.sent_at);
             // If the client still waits, its node may reconnect and send the write again under a new term. So cutting a
             // node off settles only the writes that no client waits for.
-            let is_abandoned = is_given_up || !world.still_runs(node, incarnation);
+            let is_abandoned = is_given_up || !world.is_same_incarnation(node, incarnation);
             if is_settled_by_own_node || is_cut_off && is_abandoned {
                 mark.settled_at.get_or_insert(world.now());
             }
@@ -302,27 +316,28 @@ impl GuaranteeChecker {
         }
         self.grants.push(Grant { epoch, requested_at: sent_at, granted_at: now });
         let replicas_with_lock = lock_replicas(world).filter(|it| it.store().stamp(dot).is_some());
-        let deadline =
-            replicas_with_lock.filter_map(|it| it.store().reader().deadline(LOCK.as_bytes())).max();
+        let deadline = replicas_with_lock
+            .filter_map(|it| it.store().reader().deadline(LOCK_KEY.as_bytes()))
+            .max();
         let deadline_min = world.setup.true_wall(sent_at + ttl);
         match deadline.filter(|deadline| *deadline < deadline_min) {
             Some(deadline) => {
-                let early = deadline_min.0 - deadline.0;
-                Err(format!("n{} granted a lock that ends {early} ms early", node + 1))
+                let early_ms = deadline_min.0 - deadline.0;
+                Err(format!("n{} granted a lock that ends {early_ms} ms early", node + 1))
             }
             None => Ok(()),
         }
     }
 }
 
-fn mark_key(number: usize) -> String {
-    format!("{{promise}}{number}")
+fn mark_key(request_index: usize) -> String {
+    format!("{{promise}}{request_index}")
 }
 
 /// Returns the running replicas of the shard that holds the lock and the marks.
 fn lock_replicas(world: &World) -> impl Iterator<Item = &Shard> {
-    let shard = world.shard_of(LOCK);
-    world.replicas().filter(move |(_, id, _)| *id == shard).map(|(.., it)| it)
+    let shard = world.shard_of(LOCK_KEY);
+    world.data_replicas().filter(move |(_, id, _)| *id == shard).map(|(.., it)| it)
 }
 
 fn newest_epoch(world: &World) -> Option<Epoch> {

@@ -47,7 +47,7 @@ use crate::protocol::time::Time;
 use crate::protocol::wire::level::Levels;
 use connection::Connection;
 use partition::Partition;
-pub(super) use partition::Report;
+pub(super) use partition::PlacementReport;
 
 /// The in-memory state of a node, which is lost when it stops.
 pub(super) struct Host {
@@ -91,9 +91,9 @@ pub(super) struct Effects {
     /// sync before it reaches its client.
     pub(super) output: Output,
     /// The node and shard of each event in `output.events`, in the same order.
-    pub(super) sources: Vec<(usize, ShardId)>,
+    pub(super) event_sources: Vec<(usize, ShardId)>,
     /// The messages between a partitioned cluster's routes and replica agents.
-    pub(super) routed: Vec<(ShardId, Outgoing)>,
+    pub(super) routed_messages: Vec<(ShardId, Outgoing)>,
     /// The frames of large-value transfers.
     pub(super) packets: Vec<Packet>,
     /// The duration and journal position of each new sync.
@@ -103,7 +103,7 @@ pub(super) struct Effects {
     /// The decoded form of those replies that answer commands.
     pub(super) client_replies: Vec<(Token, ClientReply)>,
     /// The placement tables that were adopted, and the replicas that were deleted.
-    pub(super) reports: Vec<Report>,
+    pub(super) placement_reports: Vec<PlacementReport>,
     /// The records of writes that lost a conflict.
     pub(super) conflict_records: Vec<LossReport>,
 }
@@ -115,7 +115,7 @@ struct Replica {
     agent: Option<ReplicaAgent>,
     wake_at: Option<Time>,
     /// The journal position after this replica's last record.
-    position: usize,
+    journal_position: usize,
 }
 
 /// An action that waits for a sync of the journal.
@@ -127,17 +127,17 @@ enum Deferred {
     /// Releases a reply to its client. The decoded form is present if the request was a Redis command.
     Reply(Token, Option<ClientReply>),
     /// Passes on the control shard's outcome for a proposed change of the placement table.
-    Control(Token, Outcome),
+    ProposalOutcome(Token, Outcome),
 }
 
 impl Effects {
     /// Clears what the checkers read. The other fields are empty already, because the world takes their contents.
     pub(super) fn clear(&mut self) {
         self.output.clear();
-        self.sources.clear();
+        self.event_sources.clear();
         self.delivered_tokens.clear();
         self.client_replies.clear();
-        self.reports.clear();
+        self.placement_reports.clear();
         self.conflict_records.clear();
     }
 }
@@ -183,7 +183,7 @@ impl Host {
     /// When [`HostContext::wake`] is due: at a replica's timer, or for the next reconciliation with the placement
     /// table.
     pub(super) fn wake_at(&self) -> Option<Time> {
-        let pass_at = self.partition.as_ref().and_then(|partition| partition.pass_at);
+        let pass_at = self.partition.as_ref().and_then(|partition| partition.next_pass_at);
         self.replicas.iter().filter_map(|replica| replica.wake_at).chain(pass_at).min()
     }
 
@@ -227,17 +227,17 @@ impl Replica {
         run: impl FnOnce(&mut ReplicaAgent, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
         let Self { shard, output, agent, .. } = self;
-        let wall = setup.wall(super::world::number_of(shard.config().node), now);
-        let mut step = ReplicaContext {
+        let wall = setup.wall(super::world::index_of(shard.config().node), now);
+        let mut context = ReplicaContext {
             shard,
             output,
             now,
             wall,
-            unwritable: None,
+            unwritable_reason: None,
             is_stopping: false,
-            shortage: None,
+            shortage_reason: None,
         };
-        agent.as_mut().map(|agent| run(agent, &mut step))
+        agent.as_mut().map(|agent| run(agent, &mut context))
     }
 }
 
@@ -248,16 +248,16 @@ impl HostContext<'_> {
         let (setup, id) = (self.setup, id_of(self.host.node_index));
         self.host.partition = setup.layout.map(|layout| Box::new(self.new_partition(layout)));
         let end = self.disk.end();
-        // `disks_lie` is an injected bug, to test the checkers: the disk has lost half of its durable frames.
+        // `disks_lose_synced_frames` is an injected bug, to test the checkers: the disk has lost half of its durable frames.
         #[cfg(test)]
-        let end = if setup.disks_lie { end / 2 } else { end };
+        let end = if setup.disks_lose_synced_frames { end / 2 } else { end };
         for (shard, recovery) in self.disk.recover(end, self.host.seed, |_| true) {
             self.start_replica(shard, Some(recovery));
         }
         let placements = setup.fixed_table.iter().flat_map(|stored| stored.table.placements());
-        let placed_here =
+        let assigned_shards =
             placements.filter(|(_, it)| it.role(id).is_some()).map(|(shard, _)| shard);
-        for shard in placed_here.chain(setup.fixed_table.is_none().then(|| self.home_shard())) {
+        for shard in assigned_shards.chain(setup.fixed_table.is_none().then(|| self.home_shard())) {
             if self.host.shard(shard).is_none() {
                 self.start_replica(shard, None);
             }
@@ -298,7 +298,7 @@ impl HostContext<'_> {
                 self.input(replica.id(), Input::Wake(self.setup.wall(self.host.node_index, now)));
             }
         }
-        if self.host.partition.as_ref().is_some_and(|partition| is_due(partition.pass_at)) {
+        if self.host.partition.as_ref().is_some_and(|partition| is_due(partition.next_pass_at)) {
             self.reconcile_pass();
         }
     }
@@ -307,9 +307,10 @@ impl HostContext<'_> {
     pub(super) fn on_link_change(&mut self, peer: usize, round_trip: Option<Duration>) {
         let peer = id_of(peer);
         match round_trip {
-            Some(round_trip) => {
-                self.host.transfers.link_up(peer, self.setup.link(&self.plan.wires, round_trip))
-            }
+            Some(round_trip) => self
+                .host
+                .transfers
+                .link_up(peer, self.setup.link_properties(&self.plan.wires, round_trip)),
             None => self.host.transfers.link_down(peer),
         }
         let input = round_trip.map_or(Input::PeerDown(peer), |it| Input::PeerUp(peer, it));
@@ -321,14 +322,15 @@ impl HostContext<'_> {
 
     /// Treats the links to all of `ids` as up and past their handshakes. This keeps the start of a large cluster cheap.
     pub(super) fn assume_links(&mut self, ids: Arc<Vec<NodeId>>, round_trip: Duration) {
-        // `transfers` normally learns of a link only when this node first sends a large value over it (`World::offer`).
+        // `transfers` normally learns of a link only when this node first sends a large value over it (`World::offer_frame`).
         // But the receivers of a striped value also forward its stripes to each other, and must know their links before
         // that. A value for more than `STRIPES_MAX` receivers is never striped, so a larger cluster can skip this.
         if ids.len() <= STRIPES_MAX + 1 {
             for peer in ids.iter().filter(|it| **it != id_of(self.host.node_index)) {
-                self.host
-                    .transfers
-                    .assume_link(*peer, self.setup.link(&self.plan.wires, round_trip));
+                self.host.transfers.assume_old_link(
+                    *peer,
+                    self.setup.link_properties(&self.plan.wires, round_trip),
+                );
             }
         }
         if let Some(Replica { shard, .. }) = self.host.replicas.last_mut() {
@@ -338,9 +340,9 @@ impl HostContext<'_> {
     }
 
     /// Passes an input to a shard, if this node holds it.
-    pub(super) fn input(&mut self, shard: ShardId, input: Input<'_>) {
+    pub(super) fn input(&mut self, shard: ShardId, handle_input: Input<'_>) {
         let Some(replica) = self.host.replica(shard) else { return };
-        replica.shard.handle(self.now, input, &mut replica.output);
+        replica.shard.handle(self.now, handle_input, &mut replica.output);
         self.process_output(shard);
     }
 
@@ -358,7 +360,7 @@ impl HostContext<'_> {
 
     /// Submits a plan's requests to an unpartitioned node, all at once. They may execute out of order.
     /// `HostContext::submit`, in contrast, keeps a connection's order by making commands wait for earlier replies.
-    pub(super) fn request(&mut self, pipeline: &[(Token, ClientRequest)]) {
+    pub(super) fn submit_unordered(&mut self, pipeline: &[(Token, ClientRequest)]) {
         for (token, request) in pipeline {
             let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else { return };
             let (now, dot) = (self.now, last_dot(shard));
@@ -372,7 +374,7 @@ impl HostContext<'_> {
                     let without = without.iter().map(|node| id_of(*node)).collect();
                     submit(Request::Switch(&SwitchOrder { without, ..SwitchOrder::to(*to) }));
                 }
-                request => self.execute_alone(*token, &Command::of(request)),
+                request => self.execute_alone(*token, &Command::from_request(request)),
             }
         }
         self.finish_pipeline();
@@ -381,7 +383,7 @@ impl HostContext<'_> {
     /// Runs the deferred actions whose records are now durable, including any that those actions add. Then starts the
     /// periodic sync, unless a sync is running.
     pub(super) fn run_deferred(&mut self) {
-        let durable = self.disk.durable();
+        let durable = self.disk.durable_end();
         while let Some(index) =
             self.host.deferred.iter().position(|(position, ..)| *position <= durable)
         {
@@ -395,7 +397,7 @@ impl HostContext<'_> {
                         .extend(client_reply.map(|client_reply| (token, client_reply)));
                     self.resume_connection(token);
                 }
-                (_, _, Deferred::Control(token, outcome)) => {
+                (_, _, Deferred::ProposalOutcome(token, outcome)) => {
                     self.on_proposal_outcome(token, &outcome)
                 }
             }
@@ -464,12 +466,12 @@ impl HostContext<'_> {
         let address = (Ipv4Addr::from_bits(0x0a00_0001 + node_index as u32), 7400).into();
         Launch {
             site: Site { address, directory: self.plan.has_disks().then_some(node_index as u64) },
-            started: None,
-            // `flag` is `--consistency`, and `folds` is how often the node checks for origins to fold.
-            flag: self.home_consistency_flag(),
-            initial_voters: self.setup.layout.map(|layout| layout.replicas()),
-            is_placed: false,
-            folds: self.setup.fold_interval,
+            started_at: None,
+            // `consistency_flag` is `--consistency`, and `fold_interval` is how often the node checks for origins to fold.
+            consistency_flag: self.home_consistency_flag(),
+            initial_voter_count: self.setup.layout.map(|layout| layout.replicas()),
+            is_data_shard: false,
+            fold_interval: self.setup.fold_interval,
             backlog_size: self.setup.backlog_size,
             dialect: None,
             entropy: std::array::from_fn(|_| self.host.rng.u8(..)),
@@ -493,7 +495,7 @@ impl HostContext<'_> {
         };
         shard.use_transfers(&self.host.transfers);
         // Makes the shard keep a record of each write that loses a conflict.
-        shard.record_losses();
+        shard.enable_loss_records();
         let mut agent = None;
         if let Some(partition) = self.host.partition.as_ref().filter(|_| id != CONTROL) {
             partition.template.launch(self.now, &mut shard, launch.entropy, &mut output);
@@ -504,7 +506,7 @@ impl HostContext<'_> {
             if self.setup.has_startup {
                 shard.launch(self.now, launch, &mut output)
             } else {
-                shard.raise_level(self.setup.level)
+                shard.raise_wire_level(self.setup.level)
             }
         }
         if let Some(overlay) = self.setup.overlay.as_ref().filter(|_| id != CONTROL) {
@@ -519,9 +521,11 @@ impl HostContext<'_> {
         // A replica needs a timer from the beginning only if it goes through start-up or may use strong mode. Otherwise
         // it has nothing to do before its first link.
         let needs_timer = self.setup.has_startup || self.plan.settings.strong.is_some();
-        let (wake_at, position) = (needs_timer.then_some(self.now), self.disk.end());
+        let (wake_at, journal_position) = (needs_timer.then_some(self.now), self.disk.end());
         let index = self.host.replica_index(id).unwrap_or_else(|index| index);
-        self.host.replicas.insert(index, Replica { shard, output, agent, wake_at, position });
+        self.host
+            .replicas
+            .insert(index, Replica { shard, output, agent, wake_at, journal_position });
     }
 
     /// Passes a reply on to its client once the journal is durable up to `position`.
@@ -540,10 +544,11 @@ impl HostContext<'_> {
         let (now, setup) = (self.now, self.setup);
         let Ok(index) = self.host.replica_index(shard) else { return };
         let replica = &mut self.host.replicas[index];
-        let routed = replica.with_agent(now, setup, ReplicaAgent::finish).unwrap_or_else(|| {
-            replica.shard.finish(now, &mut replica.output);
-            Vec::new()
-        });
+        let agent_messages =
+            replica.with_agent(now, setup, ReplicaAgent::finish).unwrap_or_else(|| {
+                replica.shard.finish(now, &mut replica.output);
+                Vec::new()
+            });
         // Notices are lines for the server's log, so discard them.
         replica.shard.take_notices();
         self.effects.conflict_records.extend(replica.shard.take_losses());
@@ -552,34 +557,34 @@ impl HostContext<'_> {
         replica.wake_at = wake.iter().copied().chain(replica.shard.speaks_at()).min();
         if self.plan.has_disks() && !append.records.is_empty() {
             self.disk.append(shard, append);
-            replica.position = self.disk.end();
+            replica.journal_position = self.disk.end();
         }
         // `append.awaited` means that the records include a write of this node. A `Defect` is an injected bug.
         let replies_await_sync = append.awaited
             && self.plan.settings.durability == Durability::Always
-            && !setup.has(Defect::AcknowledgesUnsynced);
+            && !setup.has_defect(Defect::AcknowledgesUnsynced);
         let needs_sync =
-            |it: &Outgoing| it.message.needs_sync() && !setup.has(Defect::ConfirmsUnsynced);
-        if replies_await_sync || append.urgent || routed.iter().any(needs_sync) {
+            |it: &Outgoing| it.message.needs_sync() && !setup.has_defect(Defect::ConfirmsUnsynced);
+        if replies_await_sync || append.urgent || agent_messages.iter().any(needs_sync) {
             self.effects
                 .syncs
                 .extend(self.disk.start_sync(setup.sync_time_max, &mut self.host.rng));
         }
-        let (position, replies) = (replica.position, std::mem::take(reply));
-        let outcomes = std::mem::take(replica.shard.answered());
+        let (position, replies) = (replica.journal_position, std::mem::take(reply));
+        let outcomes = std::mem::take(replica.shard.completed_outcomes());
         // The shard passes a sync token in `tell` if it wants to learn when these records are durable.
         let sync_token = append.tell.filter(|_| self.plan.has_disks());
         self.host
             .deferred
             .extend(sync_token.map(|token| (position, shard, Deferred::Durable(token))));
         self.effects.output.send.append(send);
-        self.effects.sources.extend(events.iter().map(|_| (self.host.node_index, shard)));
+        self.effects.event_sources.extend(events.iter().map(|_| (self.host.node_index, shard)));
         self.effects.output.events.append(events);
         self.effects.output.wake = replica.wake_at;
         replica.output.clear();
         let wait_position = if replies_await_sync { position } else { 0 };
         self.dispatch_replies(wait_position, shard, replies, outcomes);
-        for outgoing in routed {
+        for outgoing in agent_messages {
             let wait_position = if needs_sync(&outgoing) { position } else { wait_position };
             self.host.deferred.push((wait_position, shard, Deferred::Send(outgoing)));
         }
@@ -604,7 +609,8 @@ impl HostContext<'_> {
                 self.queue_reply(wait_position, shard, token, reply);
             }
         } else if shard == CONTROL {
-            let actions = outcomes.into_iter().map(|(token, it)| Deferred::Control(token, it));
+            let actions =
+                outcomes.into_iter().map(|(token, it)| Deferred::ProposalOutcome(token, it));
             self.host.deferred.extend(actions.map(|action| (wait_position, shard, action)));
         } else {
             self.effects.output.reply.extend(replies);

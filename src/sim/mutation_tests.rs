@@ -114,7 +114,7 @@ impl MutationTest {
         if has_bug {
             setup.reuses_origins = self.hidden_loss == HiddenLoss::ReusesOrigin;
             setup.injected_bug = self.injected_bug;
-            setup.disks_lie = self.hidden_loss == HiddenLoss::LosesSyncedFrames;
+            setup.disks_lose_synced_frames = self.hidden_loss == HiddenLoss::LosesSyncedFrames;
         }
         let keeps_sent = false;
         let mut world = World::with_setup(plan, setup, keeps_sent);

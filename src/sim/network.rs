@@ -36,7 +36,7 @@ const VARIANCE_MIN: Duration = Duration::from_millis(1);
 const BACKOFF_DOUBLINGS_MAX: u32 = 10;
 
 /// Idle streams are removed only once there are at least this many streams.
-const SWEEP_THRESHOLD_MIN: usize = 64;
+const CLEANUP_THRESHOLD_MIN: usize = 64;
 
 /// The result of sending a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,10 +53,10 @@ pub enum Sending {
 
 /// The connection state of an unordered pair of nodes.
 #[derive(Clone, Copy, Debug, Default)]
-struct Pair {
+struct PairState {
     /// The number of their current or last connection.
-    connection: u32,
-    connected: bool,
+    connection_number: u32,
+    is_connected: bool,
     /// If the link is cut or one of the nodes is paused, since when.
     stuck_since: Option<Time>,
 }
@@ -69,13 +69,13 @@ struct Stream {
     /// The sequence number of the first waiting message.
     first_number: u64,
     /// The arrival time of the last released message. No later message may arrive before it.
-    last_arrival: Time,
+    last_arrival_at: Time,
 }
 
 /// All links of a world.
 #[derive(Debug)]
 pub(super) struct Network {
-    nodes: usize,
+    node_count: usize,
     /// The links' latency, loss and other properties.
     wires: Wires,
     delivery: Delivery,
@@ -91,16 +91,16 @@ pub(super) struct Network {
     /// The emulation state of each link, by `link_index`. It is created at the link's first use.
     links: Sparse<Option<LinkState>>,
     /// The extra delay that each node adds to its links, in each direction.
-    delays: Vec<Duration>,
+    extra_delays: Vec<Duration>,
     /// Each node's transport statistics per peer, since they were last taken. Empty if links are not measured.
     readings: Vec<BTreeMap<usize, Reading>>,
     /// Whether the plan has cut a link, by `link_index`.
-    cut: Sparse<bool>,
+    is_cut_by_plan: Sparse<bool>,
     /// Indexed by the `link_index` from the lower to the higher node.
-    pairs: Sparse<Pair>,
+    pairs: Sparse<PairState>,
     streams: BTreeMap<StreamKey, Stream>,
     /// The number of streams at which idle ones are removed.
-    sweep_threshold: usize,
+    cleanup_threshold: usize,
     rng: fastrand::Rng,
 }
 
@@ -111,20 +111,20 @@ impl Network {
             Wires::Uniform(_) => None,
         };
         Self {
-            nodes: plan.nodes,
+            node_count: plan.nodes,
             wires: plan.wires.clone(),
             delivery: plan.delivery,
             timeline_start: Time::START + plan.warm_up,
             profile_node_zero: 0,
             bottlenecks: profile.map(|it| SharedBottlenecks::of(it)).unwrap_or_default(),
-            uplinks: (0..plan.nodes).map(|node| profile?.port(node)).collect(),
+            uplinks: (0..plan.nodes).map(|node| profile?.uplink_limiter(node)).collect(),
             links: Sparse::default(),
-            delays: vec![Duration::ZERO; plan.nodes],
+            extra_delays: vec![Duration::ZERO; plan.nodes],
             readings: vec![BTreeMap::new(); plan.nodes],
-            cut: Sparse::default(),
+            is_cut_by_plan: Sparse::default(),
             pairs: Sparse::default(),
             streams: BTreeMap::new(),
-            sweep_threshold: SWEEP_THRESHOLD_MIN,
+            cleanup_threshold: CLEANUP_THRESHOLD_MIN,
             rng,
         }
     }
@@ -134,21 +134,21 @@ impl Network {
     }
 
     fn link_index(&self, from: usize, to: usize) -> usize {
-        from * self.nodes + to
+        from * self.node_count + to
     }
 
-    fn pair(&mut self, one: usize, other: usize) -> &mut Pair {
+    fn pair(&mut self, one: usize, other: usize) -> &mut PairState {
         let index = self.link_index(one.min(other), one.max(other));
         &mut self.pairs[index]
     }
 
     /// Returns the number of two nodes' current or last connection.
-    pub(super) fn connection(&self, one: usize, other: usize) -> u32 {
-        self.pairs[self.link_index(one.min(other), one.max(other))].connection
+    pub(super) fn connection_number(&self, one: usize, other: usize) -> u32 {
+        self.pairs[self.link_index(one.min(other), one.max(other))].connection_number
     }
 
     pub(super) fn is_connected(&self, one: usize, other: usize) -> bool {
-        self.pairs[self.link_index(one.min(other), one.max(other))].connected
+        self.pairs[self.link_index(one.min(other), one.max(other))].is_connected
     }
 
     pub(super) fn has_readings(&self, node: usize) -> bool {
@@ -163,45 +163,45 @@ impl Network {
     /// therefore need no measuring, and this turns off their transport statistics (`readings`).
     pub(super) fn connect_all(&mut self) {
         self.readings.clear();
-        self.pairs.fill(Pair { connection: 1, connected: true, stuck_since: None });
+        self.pairs.fill(PairState { connection_number: 1, is_connected: true, stuck_since: None });
     }
 
     /// Opens a new connection between two nodes.
     pub(super) fn connect(&mut self, one: usize, other: usize) {
         let pair = self.pair(one, other);
-        pair.connection += 1;
-        pair.connected = true;
+        pair.connection_number += 1;
+        pair.is_connected = true;
         pair.stuck_since = None;
     }
 
     /// Closes the connection between two nodes.
     pub(super) fn disconnect(&mut self, one: usize, other: usize) {
         let pair = self.pair(one, other);
-        pair.connected = false;
+        pair.is_connected = false;
         pair.stuck_since = None;
     }
 
     /// Cuts a link, or repairs it.
-    pub(super) fn set_cut(&mut self, from: usize, to: usize, cut: bool) {
+    pub(super) fn set_cut(&mut self, from: usize, to: usize, is_cut: bool) {
         let index = self.link_index(from, to);
-        self.cut[index] = cut;
+        self.is_cut_by_plan[index] = is_cut;
     }
 
     /// Delays all links of a node, without notifying any node.
     pub(super) fn set_delay(&mut self, node: usize, delay: Duration) {
-        self.delays[node] = delay;
+        self.extra_delays[node] = delay;
     }
 
     /// Repairs all links that the plan has cut.
     pub(super) fn heal(&mut self) {
-        self.cut.fill(false);
+        self.is_cut_by_plan.fill(false);
     }
 
     /// Ends all cuts, extra delays, packet loss, duplication and reordering. With a profile, all links become like its
     /// default link.
     pub(super) fn end_faults(&mut self) {
         self.heal();
-        self.delays.fill(Duration::ZERO);
+        self.extra_delays.fill(Duration::ZERO);
         let link = match &self.wires {
             Wires::Uniform(link) => Arc::clone(link),
             Wires::Profile(profile) => profile.default_link(),
@@ -239,8 +239,8 @@ impl Network {
 
     /// Whether the plan or the profile has cut at least one direction between two nodes.
     pub(super) fn is_cut(&mut self, now: Time, one: usize, other: usize) -> bool {
-        let is_cut_by_plan =
-            self.cut[self.link_index(one, other)] || self.cut[self.link_index(other, one)];
+        let is_cut_by_plan = self.is_cut_by_plan[self.link_index(one, other)]
+            || self.is_cut_by_plan[self.link_index(other, one)];
         let at = self.profile_time(now);
         is_cut_by_plan
             || self.link_state(now, one, other).link().is_cut(at)
@@ -254,18 +254,18 @@ impl Network {
         now: Time,
         one: usize,
         other: usize,
-        stuck: bool,
+        is_stuck: bool,
     ) -> Option<Time> {
         let pair = self.pair(one, other);
-        let before = pair.stuck_since;
-        pair.stuck_since = before.or(Some(now)).filter(|_| stuck);
-        pair.stuck_since.filter(|_| before.is_none())
+        let stuck_before = pair.stuck_since;
+        pair.stuck_since = stuck_before.or(Some(now)).filter(|_| is_stuck);
+        pair.stuck_since.filter(|_| stuck_before.is_none())
     }
 
     /// Whether two nodes are connected, but have been stuck ever since `since`.
     pub(super) fn is_stuck_since(&self, one: usize, other: usize, since: Time) -> bool {
         let pair = &self.pairs[self.link_index(one.min(other), one.max(other))];
-        pair.connected && pair.stuck_since == Some(since)
+        pair.is_connected && pair.stuck_since == Some(since)
     }
 
     /// The mean round trip between two nodes.
@@ -276,12 +276,12 @@ impl Network {
     fn latency(&self, from: usize, to: usize) -> Duration {
         let cached = self.links[self.link_index(from, to)].as_ref().map(|it| it.link().latency);
         cached.unwrap_or_else(|| self.profile_link(from, to).latency)
-            + self.delays[from]
-            + self.delays[to]
+            + self.extra_delays[from]
+            + self.extra_delays[to]
     }
 
     /// Returns how many times a packet crosses the shared wireless medium.
-    pub(super) fn crossings(&self, from: usize, to: usize) -> usize {
+    pub(super) fn medium_crossings(&self, from: usize, to: usize) -> usize {
         self.bottlenecks.crossings(self.profile_number(from), Some(self.profile_number(to)))
     }
 
@@ -320,7 +320,7 @@ impl Network {
 
     /// Decides whether one packet is dropped, or when it arrives.
     fn packet_fate(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Fate {
-        if self.cut[self.link_index(from, to)] {
+        if self.is_cut_by_plan[self.link_index(from, to)] {
             return Fate::Drop(DropReason::Cut);
         }
         // Create the link's state now, and borrow it below together with the bottlenecks.
@@ -333,7 +333,7 @@ impl Network {
         let [medium, downlink] = self.bottlenecks.hops(sender, Some(receiver), elapsed);
         let hops = [(self.uplinks[sender].as_mut(), elapsed, 1), medium, downlink];
         let link = self.links[index].as_mut().expect("the link's state was just created");
-        let delay = self.delays[from] + self.delays[to];
+        let delay = self.extra_delays[from] + self.extra_delays[to];
         let fate = link.fate_via(hops, profile_time + delay, bytes, &mut self.rng).delayed(delay);
         if !self.readings.is_empty() {
             self.update_readings(from, to, bytes as u64, fate);
@@ -386,13 +386,13 @@ impl Network {
         schedule: &mut Schedule,
     ) -> Sending {
         let (from, to) = (message.from as usize, message.to as usize);
-        let packets = message.body.bytes().div_ceil(PACKET_BYTES).max(1);
-        let packet_bytes = message.body.bytes() / packets;
-        let (arrival, lost) = self.send_packets(now, from, to, packets, packet_bytes);
+        let packet_count = message.body.bytes().div_ceil(PACKET_BYTES).max(1);
+        let packet_bytes = message.body.bytes() / packet_count;
+        let (arrival, lost_count) = self.send_packets(now, from, to, packet_count, packet_bytes);
         let link = self.link_state(now, from, to).link();
         let keeps_order = link.loss == 0.0 && link.reorder == 0.0;
         // Fast path: nothing can overtake this message or hold it up, so it needs no stream.
-        if lost == 0 && keeps_order && link.cuts.is_empty() && self.streams.is_empty() {
+        if lost_count == 0 && keeps_order && link.cuts.is_empty() && self.streams.is_empty() {
             schedule.push(arrival, Scheduled::Deliver(message));
             return Sending::Arrives(arrival, None);
         }
@@ -407,22 +407,22 @@ impl Network {
         let key = StreamKey { from: message.from, to: message.to, connection, round };
         let stream = self.streams.entry(key).or_default();
         let number = stream.first_number + stream.waiting.len() as u64;
-        let is_complete = lost == 0;
+        let is_complete = lost_count == 0;
         stream.waiting.push_back((message, is_complete.then_some(arrival)));
         if is_complete {
             let waiting_before = stream.waiting.len();
             stream.release(schedule);
             let is_delivered = stream.waiting.len() < waiting_before;
-            let at = stream.last_arrival;
+            let at = stream.last_arrival_at;
             self.remove_idle_streams(now);
             return if is_delivered { Sending::Arrives(at, None) } else { Sending::Delayed };
         }
         let resend = Resend {
             stream: key,
             number,
-            packets: lost,
-            bytes: packet_bytes,
-            arrival,
+            missing_packet_count: lost_count,
+            packet_bytes,
+            last_arrival_at: arrival,
             attempts: 1,
         };
         schedule.push(now + self.probe_timeout(now, from, to), Scheduled::Resend(Box::new(resend)));
@@ -435,36 +435,37 @@ impl Network {
         now: Time,
         from: usize,
         to: usize,
-        packets: usize,
+        packet_count: usize,
         bytes: usize,
     ) -> (Time, usize) {
-        let (mut arrival, mut lost) = (now, 0);
-        for _ in 0..packets {
+        let (mut arrival, mut lost_count) = (now, 0);
+        for _ in 0..packet_count {
             match self.packet_fate(now, from, to, bytes) {
                 Fate::Deliver { after, .. } => arrival = arrival.max(now + after),
-                Fate::Drop(_) => lost += 1,
+                Fate::Drop(_) => lost_count += 1,
             }
         }
-        (arrival, lost)
+        (arrival, lost_count)
     }
 
     /// Sends a message's lost packets again. If some are lost again, schedules another attempt after a longer timeout.
     /// Otherwise the message is complete, and is delivered once the earlier ones on its stream are.
     pub(super) fn resend(&mut self, now: Time, mut retry: Box<Resend>, schedule: &mut Schedule) {
         let (from, to) = (retry.stream.from as usize, retry.stream.to as usize);
-        let is_connection_alive =
-            self.is_connected(from, to) && self.connection(from, to) == retry.stream.connection;
+        let is_connection_alive = self.is_connected(from, to)
+            && self.connection_number(from, to) == retry.stream.connection;
         if !is_connection_alive {
             self.streams.remove(&retry.stream);
             return;
         }
-        let (arrival, lost) = self.send_packets(now, from, to, retry.packets, retry.bytes);
-        retry.arrival = retry.arrival.max(arrival);
-        if lost > 0 {
+        let (arrival, lost_count) =
+            self.send_packets(now, from, to, retry.missing_packet_count, retry.packet_bytes);
+        retry.last_arrival_at = retry.last_arrival_at.max(arrival);
+        if lost_count > 0 {
             let timeout = self.probe_timeout(now, from, to);
             let doubled = timeout * 2u32.pow(retry.attempts.min(BACKOFF_DOUBLINGS_MAX));
             let timeout = doubled.min(RESEND_MAX.max(timeout));
-            retry.packets = lost;
+            retry.missing_packet_count = lost_count;
             retry.attempts += 1;
             schedule.push(now + timeout, Scheduled::Resend(retry));
             return;
@@ -472,7 +473,7 @@ impl Network {
         if let Some(stream) = self.streams.get_mut(&retry.stream) {
             let index = usize::try_from(retry.number - stream.first_number).unwrap_or(usize::MAX);
             if let Some((_, arrival)) = stream.waiting.get_mut(index) {
-                *arrival = Some(retry.arrival);
+                *arrival = Some(retry.last_arrival_at);
             }
             stream.release(schedule);
         }
@@ -488,10 +489,10 @@ impl Network {
 
     /// Removes streams with nothing in flight, each time the number of streams has doubled.
     fn remove_idle_streams(&mut self, now: Time) {
-        if self.streams.len() >= self.sweep_threshold {
+        if self.streams.len() >= self.cleanup_threshold {
             self.streams
-                .retain(|_, stream| !stream.waiting.is_empty() || stream.last_arrival > now);
-            self.sweep_threshold = (2 * self.streams.len()).max(SWEEP_THRESHOLD_MIN);
+                .retain(|_, stream| !stream.waiting.is_empty() || stream.last_arrival_at > now);
+            self.cleanup_threshold = (2 * self.streams.len()).max(CLEANUP_THRESHOLD_MIN);
         }
     }
 }
@@ -500,10 +501,10 @@ impl Stream {
     /// Schedules the delivery of the complete messages at the front, in order.
     fn release(&mut self, schedule: &mut Schedule) {
         while let Some((_, Some(arrival))) = self.waiting.front() {
-            self.last_arrival = self.last_arrival.max(*arrival);
+            self.last_arrival_at = self.last_arrival_at.max(*arrival);
             self.first_number += 1;
             if let Some((message, _)) = self.waiting.pop_front() {
-                schedule.push(self.last_arrival, Scheduled::Deliver(message));
+                schedule.push(self.last_arrival_at, Scheduled::Deliver(message));
             }
         }
     }

@@ -36,7 +36,7 @@ pub(super) struct Periods {
 impl Periods {
     /// Assigns periods after a step of the simulation, once that step's requests and replies have been recorded.
     pub(super) fn observe(&mut self, world: &World, records: &mut [Record]) {
-        for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.sources) {
+        for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.event_sources) {
             if let Event::Strong(event) = event
                 && let StrongEvent::Entered { epoch, .. } = **event
                 && !epoch.is_strong()

@@ -39,7 +39,7 @@ const TOKEN_BASE: u64 = 3 << 59;
 
 /// The clients, and all requests that they have sent.
 #[derive(Debug, Default)]
-pub(super) struct Pipelines {
+pub(super) struct PipelineClients {
     clients: Vec<Client>,
     /// Indexed by token, counted from `TOKEN_BASE`.
     requests: Vec<Request>,
@@ -51,40 +51,40 @@ struct Client {
     node: Option<usize>,
     /// How many random pipelines it has sent, not counting transactions.
     pipelines_sent: usize,
-    /// The index in `Pipelines::requests` of the first request of its last pipeline.
-    first: usize,
+    /// The index in `PipelineClients::requests` of the first request of its last pipeline.
+    pipeline_start: usize,
     /// How many replies it waits for.
-    awaited: usize,
+    awaited_reply_count: usize,
 }
 
 #[derive(Debug)]
 struct Request {
     client: usize,
     /// The index of the first request of its pipeline, which identifies that pipeline.
-    first: usize,
-    kind: Kind,
+    pipeline_start: usize,
+    kind: RequestKind,
     /// `None` while the request is pending, and if it has failed.
     answer: Option<Answer>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum RequestKind {
     Get(&'static str),
     /// `MGET` of the key and `SESSION`.
     GetWithSession(&'static str),
     /// Increments `COUNT`.
     Increment,
     /// `PTTL` of `SESSION`.
-    Ttl,
+    SessionTtl,
     /// Writes `SESSION` with this TTL in milliseconds.
-    Renew(u32),
+    RenewSession(u32),
     /// Watches `BALANCE` and `SESSION`.
     Watch,
     /// A watched transaction that sets `BALANCE`.
-    Store(i64),
+    StoreBalance(i64),
 }
 
-impl Pipelines {
+impl PipelineClients {
     /// Schedules the bursts, unless the cluster may leave strong mode.
     pub(super) fn start(&mut self, world: &mut World) {
         if !world.setup.is_always_strong {
@@ -104,7 +104,7 @@ impl Pipelines {
     /// Sends a client's next pipeline: the transaction that follows a `WATCH`, or else a random one. A client stops for
     /// good if its node does not respond.
     pub(super) fn send_next(&mut self, world: &mut World, client: usize) {
-        let node = self.clients[client].node.or_else(|| world.any_node(None));
+        let node = self.clients[client].node.or_else(|| world.random_responsive_node(None));
         let Some(node) = node.filter(|it| world.is_responsive(*it)) else { return };
         let commands = match self.next_transaction(client) {
             _ if world.now() >= world.faults_end() => return,
@@ -117,14 +117,22 @@ impl Pipelines {
                 kinds.into_iter().map(|kind| (kind, kind.command())).collect()
             }
         };
-        let first = self.requests.len();
+        let pipeline_start = self.requests.len();
         let pipelines_sent = self.clients[client].pipelines_sent;
-        self.clients[client] =
-            Client { node: Some(node), pipelines_sent, first, awaited: commands.len() };
-        let request =
-            |(kind, _): &(Kind, Command)| Request { client, first, kind: *kind, answer: None };
+        self.clients[client] = Client {
+            node: Some(node),
+            pipelines_sent,
+            pipeline_start,
+            awaited_reply_count: commands.len(),
+        };
+        let request = |(kind, _): &(RequestKind, Command)| Request {
+            client,
+            pipeline_start,
+            kind: *kind,
+            answer: None,
+        };
         self.requests.extend(commands.iter().map(request));
-        let tokens = (first as u64..).map(|it| Token(TOKEN_BASE + it));
+        let tokens = (pipeline_start as u64..).map(|it| Token(TOKEN_BASE + it));
         let pipeline = tokens.zip(commands.into_iter().map(|(_, it)| it)).collect();
         world.with_host(node, |host| host.submit(pipeline));
     }
@@ -143,8 +151,8 @@ impl Pipelines {
         if let ClientReply::Answer(answer, _) = reply {
             request.answer = Some(answer.clone());
         }
-        self.clients[request.client].awaited -= 1;
-        if self.clients[request.client].awaited == 0 {
+        self.clients[request.client].awaited_reply_count -= 1;
+        if self.clients[request.client].awaited_reply_count == 0 {
             world.set_timer(world.now(), Timer::Pipeline(to_u32(request.client)));
         }
         true
@@ -152,11 +160,12 @@ impl Pipelines {
 
     /// Runs both checks. The error is the failed checker's name and a description.
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
-        let mut stored = BTreeSet::new();
+        let mut committed_balances = BTreeSet::new();
         for request in &self.requests {
             // A transaction that has committed answers with an array.
-            if let (Kind::Store(value), Some(Answer::Array(_))) = (request.kind, &request.answer)
-                && !stored.insert(value)
+            if let (RequestKind::StoreBalance(value), Some(Answer::Array(_))) =
+                (request.kind, &request.answer)
+                && !committed_balances.insert(value)
             {
                 return Err((
                     "lost-update",
@@ -164,7 +173,9 @@ impl Pipelines {
                 ));
             }
         }
-        for pipeline in self.requests.chunk_by(|one, next| one.first == next.first) {
+        for pipeline in
+            self.requests.chunk_by(|one, next| one.pipeline_start == next.pipeline_start)
+        {
             for key in [BALANCE, COUNT] {
                 let observed =
                     Vec::from_iter(pipeline.iter().filter_map(|it| it.observed_values(key)));
@@ -180,20 +191,25 @@ impl Pipelines {
     }
 
     /// Returns the transaction that increments the balance, if the client's last pipeline has watched and read it.
-    fn next_transaction(&self, client: usize) -> Option<(Kind, Command)> {
-        let Client { node: Some(_), first, .. } = self.clients[client] else { return None };
-        let [Request { kind: Kind::Watch, answer: Some(Answer::Array(versions)), .. }, read, ..] =
-            &self.requests[first..]
+    fn next_transaction(&self, client: usize) -> Option<(RequestKind, Command)> {
+        let Client { node: Some(_), pipeline_start, .. } = self.clients[client] else {
+            return None;
+        };
+        let [
+            Request { kind: RequestKind::Watch, answer: Some(Answer::Array(watch_hashes)), .. },
+            read,
+            ..,
+        ] = &self.requests[pipeline_start..]
         else {
             return None;
         };
-        let version = |answer: &Answer| match answer {
-            Answer::Integer(version) => Version(version.cast_unsigned()),
+        let to_watch_hash = |answer: &Answer| match answer {
+            Answer::Integer(hash) => Version(hash.cast_unsigned()),
             _ => Version::default(),
         };
-        let watched = [BALANCE, SESSION].into_iter().zip(versions.iter().map(version));
+        let watched = [BALANCE, SESSION].into_iter().zip(watch_hashes.iter().map(to_watch_hash));
         let (_, balance) = read.observed_values(BALANCE)?;
-        let store = Kind::Store(balance + 1);
+        let store = RequestKind::StoreBalance(balance + 1);
         Some((store, store.command().watching(watched.collect())))
     }
 }
@@ -202,11 +218,13 @@ impl Request {
     /// Returns the value of `key` before and after this request, if its reply reveals them.
     fn observed_values(&self, key: &str) -> Option<(i64, i64)> {
         let value = match (self.kind, self.answer.as_ref()?) {
-            (Kind::Increment, Answer::Integer(sum)) if key == COUNT => {
-                return Some((sum - 1, *sum));
+            (RequestKind::Increment, Answer::Integer(count)) if key == COUNT => {
+                return Some((count - 1, *count));
             }
-            (Kind::Get(read), answer) if read == key => answer,
-            (Kind::GetWithSession(read), Answer::Array(all)) if read == key => all.first()?,
+            (RequestKind::Get(read_key), answer) if read_key == key => answer,
+            (RequestKind::GetWithSession(read_key), Answer::Array(all)) if read_key == key => {
+                all.first()?
+            }
             _ => return None,
         };
         match value {
@@ -217,38 +235,42 @@ impl Request {
     }
 }
 
-impl Kind {
+impl RequestKind {
     fn command(self) -> Command {
         match self {
             Self::Get(key) => Command::new(["GET", key]),
             Self::GetWithSession(key) => Command::new(["MGET", key, SESSION]),
             Self::Increment => Command::new(["INCRBY", COUNT, "1"]),
-            Self::Ttl => Command::new(["PTTL", SESSION]),
-            Self::Renew(ttl) => Command::new(["SET", SESSION, "v", "PX", &ttl.to_string()]),
+            Self::SessionTtl => Command::new(["PTTL", SESSION]),
+            Self::RenewSession(ttl) => Command::new(["SET", SESSION, "v", "PX", &ttl.to_string()]),
             Self::Watch => Command::new(["WATCH", BALANCE, SESSION]),
-            Self::Store(value) => Command::new(["SET", BALANCE, &value.to_string()]),
+            Self::StoreBalance(value) => Command::new(["SET", BALANCE, &value.to_string()]),
         }
     }
 }
 
 /// Returns a random pipeline. A client's first one gives `SESSION` a new TTL.
-fn random_pipeline(rng: &mut fastrand::Rng, is_first: bool) -> Vec<Kind> {
+fn random_pipeline(rng: &mut fastrand::Rng, is_first: bool) -> Vec<RequestKind> {
     if is_first {
         // `SESSION` expires soon, within about a second, or not during the run.
         let ttl = [100, 900, 900, 3_600_000][rng.usize(..4)];
-        return vec![Kind::Renew(ttl), Kind::Increment, Kind::Get(COUNT)];
+        return vec![
+            RequestKind::RenewSession(ttl),
+            RequestKind::Increment,
+            RequestKind::Get(COUNT),
+        ];
     } else if rng.bool() {
-        return vec![Kind::Watch, Kind::Get(BALANCE)];
+        return vec![RequestKind::Watch, RequestKind::Get(BALANCE)];
     }
     let length = rng.usize(2..7);
     let kind = |_| {
         let key = [BALANCE, COUNT][rng.usize(..2)];
         // Half of the commands are plain reads, and a quarter also read `SESSION`.
         match rng.u8(..8) {
-            0 => Kind::Ttl,
-            1 => Kind::Increment,
-            2..4 => Kind::GetWithSession(key),
-            _ => Kind::Get(key),
+            0 => RequestKind::SessionTtl,
+            1 => RequestKind::Increment,
+            2..4 => RequestKind::GetWithSession(key),
+            _ => RequestKind::Get(key),
         }
     };
     (0..length).map(kind).collect()

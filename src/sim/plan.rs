@@ -211,7 +211,7 @@ pub enum ClientRequest {
 
 impl Plan {
     /// Returns a plan without acts, with QUIC-like delivery over links that follow `wires` throughout.
-    pub(super) fn idle(
+    pub(super) fn without_acts(
         name: &str,
         seed: u64,
         nodes: usize,

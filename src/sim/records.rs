@@ -1,6 +1,6 @@
 //! Records the simulated clients' requests on string keys and their replies, for the checkers.
 //!
-//! `Records` is the history of a run, with one `Record` for each key of each request. `Orphans` tells which
+//! `Records` is the history of a run, with one `Record` for each key of each request. `ExcusedWrites` tells which
 //! acknowledged writes may be missing from the data, because a replica has set them aside.
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use crate::protocol::wire::outcome::Token;
 #[derive(Debug)]
 pub(super) struct Record {
     /// The index in `Records::all` of the first record of the pipeline in which the client sent this request.
-    pub(super) pipeline: usize,
+    pub(super) pipeline_start: usize,
     /// The request, its times and its outcome, in the form that the linearizability checker takes.
     pub(super) operation: Operation,
     /// The stamp and last dot of the write, if the reply reported one.
@@ -57,13 +57,13 @@ pub(super) struct Records {
 /// For each key and origin, it stores the highest sequence number of such a write. That excuses the origin's earlier
 /// writes to the key as well.
 #[derive(Debug, Default)]
-pub(super) struct Orphans(BTreeMap<(Key, Origin), u64>);
+pub(super) struct ExcusedWrites(BTreeMap<(Key, Origin), u64>);
 
-impl Orphans {
+impl ExcusedWrites {
     /// Collects the orphans of `shards` that excuse a missing write. A write may become an orphan in only three cases.
     /// Any other orphan should have been merged, so the checkers still report its write as missing.
-    pub(super) fn of<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
-        let mut orphans = Self::default();
+    pub(super) fn from_orphans<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
+        let mut excused = Self::default();
         let all = shards.flat_map(|shard| shard.orphans().map(move |orphan| (shard, orphan)));
         for (shard, orphan) in all {
             // 1. The cluster is below wire level 24. Only from that level on are late writes merged through the log, so
@@ -81,15 +81,15 @@ impl Orphans {
             }
             // `seen` lists the writes that the orphan overwrote. If this replica has never merged one of them, that
             // write is lost with the orphan. A merged write is normally in the version vector. But a fold removes
-            // finished origins from the vector, and `fold_holds` answers for those.
+            // finished origins from the vector, and `is_folded` answers for those.
             let is_lost =
-                |dot: &Dot| !shard.vector().contains(*dot) && !shard.state().fold_holds(*dot);
+                |dot: &Dot| !shard.vector().contains(*dot) && !shard.state().is_folded(*dot);
             for dot in orphan.cell.seen.iter().filter(is_lost).chain([orphan.dot]) {
-                let seq_max = orphans.0.entry((orphan.cell.key.clone(), dot.origin)).or_default();
+                let seq_max = excused.0.entry((orphan.cell.key.clone(), dot.origin)).or_default();
                 *seq_max = dot.seq.max(*seq_max);
             }
         }
-        orphans
+        excused
     }
 
     /// Whether an orphan explains the absence of this write.
@@ -108,7 +108,7 @@ impl Records {
         now: Time,
         token: Token,
         client: usize,
-        pipeline: usize,
+        pipeline_start: usize,
         keys: &[String],
         action: &Action,
     ) {
@@ -116,7 +116,7 @@ impl Records {
         for key in keys.iter().cloned() {
             let (action, outcome) = (action.clone(), Outcome::Unknown);
             let operation = Operation { client, key, action, asked: now, outcome };
-            self.all.push(Record::new(pipeline, operation));
+            self.all.push(Record::new(pipeline_start, operation));
         }
     }
 
@@ -154,7 +154,7 @@ impl Records {
     }
 
     /// How many writes were acknowledged.
-    pub(super) fn writes(&self) -> usize {
+    pub(super) fn acknowledged_write_count(&self) -> usize {
         self.all.iter().filter(|record| record.written.is_some()).count()
     }
 }
@@ -166,9 +166,9 @@ pub(super) fn by_key(records: &[Record]) -> BTreeMap<&str, Vec<&Record>> {
 }
 
 impl Record {
-    pub(super) fn new(pipeline: usize, operation: Operation) -> Self {
+    pub(super) fn new(pipeline_start: usize, operation: Operation) -> Self {
         Self {
-            pipeline,
+            pipeline_start,
             operation,
             written: None,
             error: None,

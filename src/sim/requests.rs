@@ -1,6 +1,6 @@
 //! Converts simulated clients' commands to tasks, and decodes their replies.
 //!
-//! A `Command` is what a client means to do. It becomes `Prepared`, the arguments that are really sent, and those go
+//! A `Command` is what a client means to do. It becomes `PreparedCommand`, the arguments that are really sent, and those go
 //! through the Redis listener's parser. In a checked run a command may be *wrapped* in an equivalent script or
 //! transaction, so every checker also covers those forms without special handling. `ReplyFormat` undoes the wrapping in
 //! the reply.
@@ -46,7 +46,7 @@ static SET_ABSENT: LazyLock<Script> = LazyLock::new(|| {
 });
 
 /// Keys, and the versions that `WATCH` has read.
-pub(super) type Watched = Vec<(&'static str, Version)>;
+pub(super) type WatchedKeys = Vec<(&'static str, Version)>;
 
 /// A Redis command, its name first.
 #[derive(Debug)]
@@ -55,16 +55,16 @@ pub(super) struct Command {
     /// The commands that follow it in a transaction.
     following: Vec<Self>,
     /// The keys that its transaction watches.
-    watched: Watched,
+    watched: WatchedKeys,
     database: Database,
 }
 
 /// A command in the form in which it is sent.
-pub(super) struct Prepared {
+pub(super) struct PreparedCommand {
     pub(super) reply_format: ReplyFormat,
     /// The arguments of each command. There are several only in a transaction.
     calls: Vec<OwnedArguments>,
-    watched: Watched,
+    watched: WatchedKeys,
     /// The script that the command calls by its hash.
     script: Option<&'static Script>,
     context: Context,
@@ -74,7 +74,7 @@ pub(super) struct Prepared {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplyFormat {
     /// Whether the command was wrapped in a transaction, so that its answer is the last element of the reply.
-    is_transaction: bool,
+    is_wrapped_in_transaction: bool,
     /// Whether the command is a plain `SET`, `MSET` or `DEL`. [`World::output`](super::world::World::output) shows the
     /// reply to those as [`Reply::Written`].
     is_plain_write: bool,
@@ -117,12 +117,12 @@ impl Command {
     }
 
     /// Makes a transaction that aborts if a key has changed.
-    pub(super) fn watching(self, watched: Watched) -> Self {
+    pub(super) fn watching(self, watched: WatchedKeys) -> Self {
         Self { watched, ..self }
     }
 
     /// Returns the command for a plan's request. It is empty for a request that is not about keys.
-    pub(super) fn of(request: &ClientRequest) -> Self {
+    pub(super) fn from_request(request: &ClientRequest) -> Self {
         let command =
             |name: &str, arguments: &[&[u8]]| Self::new([name.as_bytes()].iter().chain(arguments));
         match request {
@@ -145,16 +145,16 @@ impl Command {
     }
 
     /// Prepares the command without wrapping it.
-    pub(super) fn plain(&self) -> Prepared {
+    pub(super) fn prepare_unwrapped(&self) -> PreparedCommand {
         let is_plain_write =
             matches!((self.name(), self.arguments.len()), (b"SET", 3) | (b"MSET" | b"DEL", _));
-        let reply_format = ReplyFormat { is_transaction: false, is_plain_write };
+        let reply_format = ReplyFormat { is_wrapped_in_transaction: false, is_plain_write };
         let calls = [self]
             .into_iter()
             .chain(&self.following)
             .map(|command| command.arguments.iter().map(Vec::as_slice).collect());
         let context = Context { database: self.database, ..Context::default() };
-        Prepared {
+        PreparedCommand {
             reply_format,
             calls: calls.collect(),
             watched: self.watched.clone(),
@@ -165,23 +165,29 @@ impl Command {
 
     /// Prepares the command in a random form: plain, script or transaction. Returns `None` if it is invalid or names no
     /// key, except for the commands that are never wrapped.
-    pub(super) fn prepare(&self, setup: &Setup, rng: &mut fastrand::Rng) -> Option<Prepared> {
-        let mut plain = self.plain();
-        plain.context.decides_locally = setup.decides_locally;
+    pub(super) fn prepare(
+        &self,
+        setup: &Setup,
+        rng: &mut fastrand::Rng,
+    ) -> Option<PreparedCommand> {
+        let mut unwrapped = self.prepare_unwrapped();
+        unwrapped.context.decides_locally = setup.decides_locally;
         let is_transaction = !self.following.is_empty() || !self.watched.is_empty();
         // These commands are never wrapped.
         if self.name().starts_with(b"FLUSH") || self.name() == b"WATCH" || is_transaction {
-            return Some(plain);
+            return Some(unwrapped);
         }
-        let keys: Vec<_> = Call::new(plain.calls[0].arguments()).ok()?.keys()?.collect();
+        let keys: Vec<_> = Call::new(unwrapped.calls[0].arguments()).ok()?.keys()?.collect();
         let arguments: Vec<&[u8]> = self.arguments.iter().map(Vec::as_slice).collect();
         // In a partitioned cluster several keys may be in several shards, which a script or transaction cannot span.
-        let may_wrap = setup.varies_forms && (setup.layout.is_none() || keys.len() == 1);
+        let may_wrap = setup.wraps_commands && (setup.layout.is_none() || keys.len() == 1);
         // An injected bug sends a wrapped `SET` to `{key}`, another key of the same shard. Without that bug,
         // `misdirected` returns the arguments unchanged.
         let wrong_key = [b"{", *keys.first()?, b"}"].concat();
         let misdirected = |defect| match arguments[..] {
-            [b"SET", _, value] if setup.has(defect) => vec![arguments[0], &wrong_key[..], value],
+            [b"SET", _, value] if setup.has_defect(defect) => {
+                vec![arguments[0], &wrong_key[..], value]
+            }
             _ => arguments.clone(),
         };
         Some(match may_wrap.then(|| rng.u8(..WRAP_ONE_IN)) {
@@ -190,10 +196,10 @@ impl Command {
                 let key_count = keys.len().to_string();
                 let head = [eval, script.sha().as_bytes(), key_count.as_bytes()].into_iter();
                 let call = head.chain(keys).chain(misdirected(Defect::MisdirectsScripts)).collect();
-                Prepared { calls: vec![call], script: Some(script), ..plain }
+                PreparedCommand { calls: vec![call], script: Some(script), ..unwrapped }
             }
             Some(1) => {
-                // `Prepared::task` treats a single command as a plain one, so add an `EXISTS` to make this a
+                // `PreparedCommand::task` treats a single command as a plain one, so add an `EXISTS` to make this a
                 // transaction.
                 let mut calls = vec![OwnedArguments::from_iter([&b"EXISTS"[..], keys[0]])];
                 if self.name() == b"MSET" {
@@ -203,13 +209,16 @@ impl Command {
                         Defect::MisdirectsTransactions,
                     )));
                 }
-                Prepared {
-                    reply_format: ReplyFormat { is_transaction: true, ..plain.reply_format },
+                PreparedCommand {
+                    reply_format: ReplyFormat {
+                        is_wrapped_in_transaction: true,
+                        ..unwrapped.reply_format
+                    },
                     calls,
-                    ..plain
+                    ..unwrapped
                 }
             }
-            _ => plain,
+            _ => unwrapped,
         })
     }
 
@@ -238,7 +247,7 @@ impl Command {
     }
 }
 
-impl Prepared {
+impl PreparedCommand {
     /// Parses the command into a task. Returns `None` if an argument is invalid.
     pub(super) fn task(&self, wall: WallTime) -> Option<Task<'_>> {
         // `WATCH` is a connection command, which the parser leaves to the listener. Its task reads the keys' versions.
@@ -254,7 +263,7 @@ impl Prepared {
         let watched = self
             .watched
             .iter()
-            .map(|(key, version)| (self.context.database, (*key).into(), *version));
+            .map(|(key, watch_hash)| (self.context.database, (*key).into(), *watch_hash));
         let steps = self
             .calls
             .iter()
@@ -283,7 +292,9 @@ impl ReplyFormat {
             return (reply, Some(decoded));
         };
         let answer = match answer {
-            Answer::Array(mut all) if self.is_transaction => all.pop().unwrap_or(Answer::NilArray),
+            Answer::Array(mut all) if self.is_wrapped_in_transaction => {
+                all.pop().unwrap_or(Answer::NilArray)
+            }
             // A script returns `OK` as a status.
             Answer::Status(text) if text == "OK" => Answer::Ok,
             answer => answer,

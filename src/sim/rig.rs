@@ -28,11 +28,11 @@ use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
-/// A warm-up that outlasts any run, so that only [`Rig::begin`] starts the link profile's timeline.
-const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// A warm-up that outlasts any run, so that only [`Rig::begin_profile`] starts the link profile's timeline.
+const ENDLESS_WARM_UP: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// How long real nodes' failure detector takes to declare a silent peer down, without any allowance for slow links.
-pub(super) const DETECTION: Duration = Duration::from_millis(1_700);
+pub(super) const FAILURE_DETECTION_DELAY: Duration = Duration::from_millis(1_700);
 
 /// The settings that an [`Experiment`] has no field for.
 pub(crate) struct RigOptions {
@@ -43,12 +43,12 @@ pub(crate) struct RigOptions {
     /// How many nodes start at once.
     pub(crate) initial_members: usize,
     /// Whether nodes will be started later, which needs disks and a roster.
-    pub(crate) restarts: bool,
+    pub(crate) starts_nodes_later: bool,
     /// Whether eventual mode evaluates conditional writes on local data, as with `--conditional-writes local`.
     pub(crate) decides_locally: bool,
     /// Whether some reads are sent as if they followed the client's own writes, so that strong mode puts them into the
-    /// log. See `Setup::orders_some_reads`.
-    pub(crate) orders_some_reads: bool,
+    /// log. See `Setup::logs_some_reads`.
+    pub(crate) logs_some_reads: bool,
 }
 
 /// An output of a step.
@@ -58,7 +58,7 @@ pub(crate) enum RigOutput<'a> {
     /// The reply to a command: its answer, and the stamp and last dot of what it wrote. `None` if the command failed.
     Reply(Token, Option<(Answer, Option<(Stamp, Dot)>)>),
     /// A peer's answer to a query of `Rig::request_copies`: whether it has a write.
-    Answer(Token, &'a Reply),
+    CopyAnswer(Token, &'a Reply),
 }
 
 /// A simulated cluster under a caller's control.
@@ -76,22 +76,22 @@ impl Rig {
             layout,
             overlay,
             initial_members,
-            restarts,
+            starts_nodes_later,
             decides_locally,
-            orders_some_reads,
+            logs_some_reads,
         } = options;
         let mut plan = experiment.plan();
-        let warm_up = std::mem::replace(&mut plan.warm_up, NEVER);
+        let warm_up = std::mem::replace(&mut plan.warm_up, ENDLESS_WARM_UP);
         // In a partitioned cluster the nodes request strong mode with `--consistency`, so move that setting from the
         // replicas to the flag.
         let consistency_flag =
             layout.and_then(|_| plan.settings.strong.take()).map(|_| Mode::Strong);
         // Whether the nodes go through start-up as servers do, for which they need a roster and a journal.
-        let has_startup = layout.is_some() || restarts;
+        let has_startup = layout.is_some() || starts_nodes_later;
         if has_startup {
             (plan.settings.roster, plan.settings.durability) = (true, Durability::Interval);
         }
-        plan.detection = DETECTION;
+        plan.detection = FAILURE_DETECTION_DELAY;
         // Without a roster, nodes whose links all have one latency start connected, which saves a handshake for each
         // pair.
         let common_latency = experiment
@@ -105,14 +105,14 @@ impl Rig {
             consistency_flag,
             has_startup,
             decides_locally,
-            orders_some_reads,
+            logs_some_reads,
             clock,
             overlay: Some(overlay),
             sync_time_max: Duration::ZERO,
             ..Setup::plain(&plan)
         };
-        let keeps_sent = false;
-        Self { world: World::with_setup(plan, setup, keeps_sent), warm_up }
+        let keeps_sent_messages = false;
+        Self { world: World::with_setup(plan, setup, keeps_sent_messages), warm_up }
     }
 
     /// The id that a node has in any rig.
@@ -126,7 +126,7 @@ impl Rig {
 
     /// Returns the placement table that a node follows, if the node is up.
     pub(crate) fn table(&self, node: usize) -> Option<Arc<StoredTable>> {
-        Some(self.world.host(node).filter(|_| self.is_up(node))?.stored())
+        Some(self.world.host(node).filter(|_| self.is_up(node))?.stored_table())
     }
 
     /// Whether a node runs and is not paused.
@@ -143,13 +143,13 @@ impl Rig {
     }
 
     /// The messages sent, by kind. `route` counts those of a partitioned cluster's routing layer.
-    pub(crate) fn sent(&self) -> impl Iterator<Item = (&'static str, Count)> {
-        self.world.tally().kinds().chain([("route", self.world.routed)])
+    pub(crate) fn sent_by_kind(&self) -> impl Iterator<Item = (&'static str, Count)> {
+        self.world.tally().kinds().chain([("route", self.world.routed_tally)])
     }
 
     /// Starts the link profile's timeline: the times of its network partitions count from now. The node
     /// `profile_node_zero` plays the profile's node 0, and node 0 takes its number in exchange.
-    pub(crate) fn begin(&mut self, profile_node_zero: usize) {
+    pub(crate) fn begin_profile(&mut self, profile_node_zero: usize) {
         self.world.begin_profile(profile_node_zero);
     }
 
@@ -174,7 +174,7 @@ impl Rig {
         shard: ShardId,
         arguments: &[&[u8]],
     ) -> Option<Answer> {
-        let (read, wall) = (Command::new(arguments).plain(), wall_at(self.now()));
+        let (read, wall) = (Command::new(arguments).prepare_unwrapped(), wall_at(self.now()));
         let task = read.task(wall)?;
         let store = self.shard(node, shard)?.store();
         // `dice` seeds random choices, which these reads do not make.
@@ -189,12 +189,12 @@ impl Rig {
     /// Passes the outputs of the last step or request to a callback, and clears them.
     pub(crate) fn drain_outputs(&mut self, mut on_output: impl FnMut(RigOutput<'_>)) {
         let effects = &mut self.world.effects;
-        for ((node, _), event) in effects.sources.iter().zip(&effects.output.events) {
+        for ((node, _), event) in effects.event_sources.iter().zip(&effects.output.events) {
             on_output(RigOutput::Event(*node, event));
         }
         for (token, reply) in &effects.output.reply {
             if let Reply::Answer { .. } = reply {
-                on_output(RigOutput::Answer(*token, reply));
+                on_output(RigOutput::CopyAnswer(*token, reply));
             }
         }
         for (token, reply) in effects.client_replies.drain(..) {

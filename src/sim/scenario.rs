@@ -30,7 +30,7 @@ pub const NODES_MAX: usize = 256;
 const PIPELINED_SHARE: f64 = 0.1;
 
 /// The share of requests after which the client asks whether a peer has its writes, as `WAIT` does.
-const CONFIRMED_SHARE: f64 = 0.2;
+const WAIT_SHARE: f64 = 0.2;
 
 /// A named generator of plans with certain kinds of fault.
 #[derive(Clone, Copy)]
@@ -188,13 +188,13 @@ struct PlanBuilder {
 #[derive(Clone, Copy)]
 struct Load {
     /// The number of requests or pipelines.
-    writes: usize,
+    pipeline_count: usize,
     /// The number of distinct keys.
-    keys: usize,
+    key_count: usize,
     /// The most bytes by which a value is padded.
     padding_max: usize,
     /// The share of requests that have several keys.
-    batch_share: f64,
+    multi_key_share: f64,
     delete_share: f64,
 }
 
@@ -220,13 +220,19 @@ impl PlanBuilder {
         let jitter = latency / 100 * rng.u32(..=100);
         let link = Link { latency, jitter, ..Link::default() };
         // Drawn even if it is not used, so that later draws do not depend on `nodes_wanted`.
-        let drawn = rng.usize(2..8);
-        let nodes = nodes_wanted.unwrap_or(drawn);
+        let drawn_node_count = rng.usize(2..8);
+        let nodes = nodes_wanted.unwrap_or(drawn_node_count);
         let plan = Plan {
             delivery: Delivery::Lossy,
             detection: MS * rng.u32(200..3_000),
             faults_end: MS * rng.u32(1_000..6_000),
-            ..Plan::idle(name, seed, nodes, settings, Wires::Uniform(Arc::new(link.clone())))
+            ..Plan::without_acts(
+                name,
+                seed,
+                nodes,
+                settings,
+                Wires::Uniform(Arc::new(link.clone())),
+            )
         };
         Self { rng, plan, link, profile: None, nodes_wanted }
     }
@@ -256,8 +262,8 @@ impl PlanBuilder {
         self.plan.faults_end.mul_f64(self.rng.f64())
     }
 
-    fn act(&mut self, at: Duration, act: Act) {
-        self.plan.acts.push((at, act));
+    fn act(&mut self, at: Duration, add_act: Act) {
+        self.plan.acts.push((at, add_act));
     }
 
     /// Returns a random non-empty subset of the nodes. It is a proper subset if there are several.
@@ -270,13 +276,13 @@ impl PlanBuilder {
 
     /// Adds requests at random times and nodes, with unique values.
     fn add_load(&mut self, load: Load) {
-        for number in 0..load.writes {
+        for number in 0..load.pipeline_count {
             let (at, node) = (self.random_time(), self.any_node());
             let length = if self.rng.f64() < PIPELINED_SHARE { self.rng.usize(2..6) } else { 1 };
             let request =
                 |position| self.draw_request(number * NUMBERS_PER_PIPELINE + position, load);
             let mut requests: Vec<_> = (0..length).map(request).collect();
-            if self.plan.nodes > 1 && self.rng.f64() < CONFIRMED_SHARE {
+            if self.plan.nodes > 1 && self.rng.f64() < WAIT_SHARE {
                 let other = (node + self.rng.usize(1..self.plan.nodes)) % self.plan.nodes;
                 requests.push(ClientRequest::Ask(other));
             }
@@ -286,17 +292,20 @@ impl PlanBuilder {
 
     /// Draws a write. `number` makes its values unique.
     fn draw_request(&mut self, number: usize, load: Load) -> ClientRequest {
-        let Load { keys, padding_max, batch_share, delete_share, .. } = load;
-        let key_count = if self.rng.f64() < batch_share { self.rng.usize(2..8) } else { 1 };
-        let names: Vec<Vec<u8>> =
-            (0..key_count).map(|_| format!("k{}", self.rng.usize(..keys)).into_bytes()).collect();
+        let Load {
+            key_count: distinct_key_count, padding_max, multi_key_share, delete_share, ..
+        } = load;
+        let key_count = if self.rng.f64() < multi_key_share { self.rng.usize(2..8) } else { 1 };
+        let keys: Vec<Vec<u8>> = (0..key_count)
+            .map(|_| format!("k{}", self.rng.usize(..distinct_key_count)).into_bytes())
+            .collect();
         if self.rng.f64() < delete_share {
-            return ClientRequest::Delete(names);
+            return ClientRequest::Delete(keys);
         }
         let padding = self.rng.usize(..=padding_max);
         let value = |index: usize| format!("v{number}.{index}{}", "x".repeat(padding)).into_bytes();
         let mut pairs: Vec<_> =
-            names.into_iter().enumerate().map(|(index, key)| (key, value(index))).collect();
+            keys.into_iter().enumerate().map(|(index, key)| (key, value(index))).collect();
         match pairs.len() {
             1 => {
                 let (key, value) = pairs.remove(0);
@@ -308,8 +317,14 @@ impl PlanBuilder {
 
     /// Adds the load that most scenarios have.
     fn add_usual_load(&mut self) {
-        let (writes, keys) = (self.rng.usize(20..200), self.rng.usize(1..40));
-        self.add_load(Load { writes, keys, padding_max: 20, batch_share: 0.1, delete_share: 0.15 });
+        let (pipeline_count, key_count) = (self.rng.usize(20..200), self.rng.usize(1..40));
+        self.add_load(Load {
+            pipeline_count,
+            key_count,
+            padding_max: 20,
+            multi_key_share: 0.1,
+            delete_share: 0.15,
+        });
     }
 
     /// Schedules `begin` at `at`, and `end` after a delay that is drawn from `millis`.
@@ -472,15 +487,27 @@ fn churn(builder: &mut PlanBuilder) {
 fn hot_key(builder: &mut PlanBuilder) {
     builder.link.latency += 10 * MS;
     builder.link.loss = [0.0, 0.2][builder.rng.usize(..2)];
-    let (writes, keys) = (builder.rng.usize(50..300), builder.rng.usize(1..4));
-    builder.add_load(Load { writes, keys, padding_max: 2, batch_share: 0.1, delete_share: 0.1 });
+    let (pipeline_count, key_count) = (builder.rng.usize(50..300), builder.rng.usize(1..4));
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 2,
+        multi_key_share: 0.1,
+        delete_share: 0.1,
+    });
 }
 
 /// Most writes have several keys, and they overlap; some nodes die in between.
 fn batches(builder: &mut PlanBuilder) {
     builder.link.loss = 0.3 * builder.rng.f64();
-    let (writes, keys) = (builder.rng.usize(30..200), builder.rng.usize(3..15));
-    builder.add_load(Load { writes, keys, padding_max: 20, batch_share: 0.7, delete_share: 0.2 });
+    let (pipeline_count, key_count) = (builder.rng.usize(30..200), builder.rng.usize(3..15));
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 20,
+        multi_key_share: 0.7,
+        delete_share: 0.2,
+    });
     let times = builder.rng.usize(..3);
     builder.add_crashes(times);
 }
@@ -491,12 +518,12 @@ fn large(builder: &mut PlanBuilder) {
     builder.plan.settings.eager = true;
     builder.plan.settings.interval = MS * 500;
     builder.link.loss = [0.0, 0.1][builder.rng.usize(..2)];
-    let (writes, times) = (builder.rng.usize(10..60), builder.rng.usize(..3));
+    let (pipeline_count, times) = (builder.rng.usize(10..60), builder.rng.usize(..3));
     builder.add_load(Load {
-        writes,
-        keys: 20,
+        pipeline_count,
+        key_count: 20,
         padding_max: 20,
-        batch_share: 0.1,
+        multi_key_share: 0.1,
         delete_share: 0.1,
     });
     builder.add_crashes(times);
@@ -511,9 +538,15 @@ fn bulk(builder: &mut PlanBuilder) {
     builder.link.latency += 5 * MS;
     builder.link.loss = [0.0, 0.0, 0.1][builder.rng.usize(..3)];
     builder.link.duplicate = [0.0, 0.3][builder.rng.usize(..2)];
-    let (writes, keys) = (builder.rng.usize(100..400), builder.rng.usize(20..100));
-    let batch_share = [0.0, 0.3][builder.rng.usize(..2)];
-    builder.add_load(Load { writes, keys, padding_max: 20, batch_share, delete_share: 0.1 });
+    let (pipeline_count, key_count) = (builder.rng.usize(100..400), builder.rng.usize(20..100));
+    let multi_key_share = [0.0, 0.3][builder.rng.usize(..2)];
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 20,
+        multi_key_share,
+        delete_share: 0.1,
+    });
     let times = builder.rng.usize(1..5);
     builder.add_crashes(times);
 }
@@ -547,9 +580,15 @@ fn mixed(builder: &mut PlanBuilder) {
     builder.link.reorder = [0.0, 0.05, 0.3][rng.usize(..3)];
     let [crashes, splits, one_way_splits, pauses, flaps]: [usize; 5] =
         [(); 5].map(|()| [0, 0, 1, 3][rng.usize(..4)]);
-    let (writes, keys) = (rng.usize(20..250), rng.usize(1..60));
-    let (batch_share, delete_share) = (0.4 * rng.f64(), 0.3 * rng.f64());
-    builder.add_load(Load { writes, keys, padding_max: 30, batch_share, delete_share });
+    let (pipeline_count, key_count) = (rng.usize(20..250), rng.usize(1..60));
+    let (multi_key_share, delete_share) = (0.4 * rng.f64(), 0.3 * rng.f64());
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 30,
+        multi_key_share,
+        delete_share,
+    });
     builder.add_crashes(crashes);
     builder.add_splits(splits);
     builder.add_one_way_splits(one_way_splits);

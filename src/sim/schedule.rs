@@ -20,7 +20,7 @@ use crate::protocol::time::Time;
 #[derive(Debug)]
 pub(super) enum Scheduled {
     /// The warm-up ends, and the plan's timeline starts.
-    Begin,
+    EndWarmUp,
     /// The act (a timed action of the plan) with this index runs.
     Act(u32),
     /// A message arrives.
@@ -39,8 +39,8 @@ pub(super) enum Scheduled {
     ProfileCutChanges(u32, u32),
     /// The connection between two nodes times out, if the link has been cut or one end paused ever since `since`.
     ConnectionTimeout { pair: (u32, u32), since: Time },
-    /// A node's journal is durable up to `frames` frames. Ignored if the node has restarted since.
-    Sync { node: u32, incarnation: u32, frames: usize },
+    /// A node's journal is durable up to `frame_count` frames. Ignored if the node has restarted since.
+    Sync { node: u32, incarnation: u32, frame_count: usize },
     /// Two nodes connect if they can.
     Connect(u32, u32),
     /// The periodic timer of this node's large-value transfers fires.
@@ -122,11 +122,11 @@ pub(super) struct Resend {
     /// The number of the message within the stream.
     pub(super) number: u64,
     /// How many packets are missing.
-    pub(super) packets: usize,
+    pub(super) missing_packet_count: usize,
     /// The size of each packet.
-    pub(super) bytes: usize,
+    pub(super) packet_bytes: usize,
     /// The latest arrival time of the message's packets that were not lost.
-    pub(super) arrival: Time,
+    pub(super) last_arrival_at: Time,
     /// How often those packets have been sent.
     pub(super) attempts: u32,
 }

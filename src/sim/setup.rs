@@ -21,23 +21,23 @@ use crate::protocol::time::{Time, WallTime};
 use crate::protocol::transfer::LinkProperties;
 
 /// One trial in this many limits its nodes to the oldest wire level.
-const OLDEST_LEVEL_EVERY: u64 = 16;
+const OLDEST_LEVEL_ONE_IN: u64 = 16;
 
 /// One trial in this many limits its nodes to the previous release's wire level.
-const PREVIOUS_LEVEL_EVERY: u64 = 4;
+const PREVIOUS_LEVEL_ONE_IN: u64 = 4;
 
 /// The previous release's wire level, at which a cluster runs while it is upgraded to this build.
 pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_28;
 
 /// One trial in this many has the default backlog size. The others have a size of 0, so that a retired member must
 /// resync when it returns.
-const BACKLOG_EVERY: u64 = 3;
+const BACKLOG_ONE_IN: u64 = 3;
 
 /// The largest error of a wrong clock. It is well within the 60 s that strong mode tolerates before keys can expire
 /// early.
 const CLOCK_ERROR_MILLISECONDS_MAX: i64 = 20_000;
 
-/// Pauses stop a virtual machine's clocks (see `Setup::virtual_machine`) only until the clocks lag by this much. That
+/// Pauses stop a virtual machine's clocks (see `Setup::virtual_machine_node`) only until the clocks lag by this much. That
 /// keeps their error within the same 60 s.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(20);
 
@@ -69,9 +69,9 @@ pub(super) struct Setup {
     /// Whether some reads are marked as following an unanswered write of the same client. In strong mode such a read
     /// goes through the log, so this exercises that path. It affects the reads whose token is a multiple of 4, if they
     /// are submitted on their own to an unpartitioned node.
-    pub(super) orders_some_reads: bool,
+    pub(super) logs_some_reads: bool,
     /// Whether some commands are sent as scripts and transactions.
-    pub(super) varies_forms: bool,
+    pub(super) wraps_commands: bool,
     /// Whether the checkers and their clients may assume that every request runs in strong mode.
     pub(super) is_always_strong: bool,
     /// The kind of clock from which writes get their stamps.
@@ -81,9 +81,9 @@ pub(super) struct Setup {
     /// The node that runs in a virtual machine, whose wall clock and monotonic clock both stand still while it is
     /// paused. After a pause of at least `CLOCK_STOP_MIN` they stay behind by that time. After a shorter one they catch
     /// up.
-    pub(super) virtual_machine: Option<usize>,
+    pub(super) virtual_machine_node: Option<usize>,
     /// Changes of a node's extra link delay, as (time, node, delay). They last until the faults end.
-    pub(super) delays: Vec<(Duration, usize, Duration)>,
+    pub(super) delay_changes: Vec<(Duration, usize, Duration)>,
     /// Which peers a node sends its writes to, in an experiment of `quorumor compare`. If it is set, data shards also
     /// emit an event for each write that becomes visible.
     pub(super) overlay: Option<Overlay>,
@@ -100,14 +100,14 @@ pub(super) struct Setup {
     pub(super) reuses_origins: bool,
     /// An injected bug: at a start, a disk has lost half of its durable frames.
     #[cfg(test)]
-    pub(super) disks_lie: bool,
+    pub(super) disks_lose_synced_frames: bool,
 }
 
 impl Setup {
     /// Returns the properties of a link, as a node's `Transfers` sees them. A *direct* link runs between the network
     /// ports of two machines. A profile that emulates nothing stands for links within one machine, so those are not
     /// direct.
-    pub(super) fn link(&self, wires: &Wires, round_trip: Duration) -> LinkProperties {
+    pub(super) fn link_properties(&self, wires: &Wires, round_trip: Duration) -> LinkProperties {
         let is_loopback = matches!(wires, Wires::Profile(it) if it.is_transparent());
         LinkProperties { round_trip, level: self.level, is_direct: !is_loopback }
     }
@@ -126,13 +126,13 @@ impl Setup {
             fold_interval: None,
             backlog_size: None,
             decides_locally: false,
-            orders_some_reads: true,
-            varies_forms: false,
+            logs_some_reads: true,
+            wraps_commands: false,
             is_always_strong: plan.settings.strong.is_some_and(|strong| strong.is_judged),
             clock: Clock::default(),
             wrong_clock: None,
-            virtual_machine: None,
-            delays: Vec::new(),
+            virtual_machine_node: None,
+            delay_changes: Vec::new(),
             overlay: None,
             sync_time_max: Duration::from_millis(3),
             defect: None,
@@ -141,35 +141,35 @@ impl Setup {
             #[cfg(test)]
             reuses_origins: false,
             #[cfg(test)]
-            disks_lie: false,
+            disks_lose_synced_frames: false,
         }
     }
 
     /// Returns the setup for a trial, where the seed also varies the wire level, backlog, clocks and delays.
     pub(super) fn trial(plan: &Plan) -> Self {
-        let level = if plan.seed.is_multiple_of(OLDEST_LEVEL_EVERY) {
+        let level = if plan.seed.is_multiple_of(OLDEST_LEVEL_ONE_IN) {
             LEVEL_FIRST
         } else {
             recent_level(plan.seed)
         };
-        let backlog_size = (!plan.seed.is_multiple_of(BACKLOG_EVERY)).then_some(0);
+        let backlog_size = (!plan.seed.is_multiple_of(BACKLOG_ONE_IN)).then_some(0);
         let has_startup = plan.settings.roster;
         let mut setup =
-            Self { level, backlog_size, has_startup, varies_forms: true, ..Self::plain(plan) };
+            Self { level, backlog_size, has_startup, wraps_commands: true, ..Self::plain(plan) };
         setup.draw_wrong_clock(plan);
         setup.draw_delays(plan);
         setup
     }
 
-    /// For two seeds in five, adds two to five changes to `delays`, each for a random node.
+    /// For two seeds in five, adds two to five changes to `delay_changes`, each for a random node.
     pub(super) fn draw_delays(&mut self, plan: &Plan) {
         let mut rng = fastrand::Rng::with_seed(!plan.seed);
-        let changes = if plan.seed % 5 < 3 { 0 } else { rng.usize(2..=5) };
-        for change in 0..changes {
+        let change_count = if plan.seed % 5 < 3 { 0 } else { rng.usize(2..=5) };
+        for change in 0..change_count {
             // The first two changes apply from the start, and the others at random times.
             let at = plan.faults_end.mul_f64(if change < 2 { 0.0 } else { rng.f64() });
             let delay = Duration::from_millis([0, 3, 8, 20][rng.usize(..4)]);
-            self.delays.push((at, rng.usize(..plan.nodes), delay));
+            self.delay_changes.push((at, rng.usize(..plan.nodes), delay));
         }
     }
 
@@ -188,15 +188,15 @@ impl Setup {
             self.is_always_strong && self.level >= LEVEL_29 && matches!(plan.seed % 8, 0 | 3 | 4);
         let paused_node =
             |(_, act): &(_, Act)| if let Act::Pause(node) = act { Some(*node) } else { None };
-        self.virtual_machine =
+        self.virtual_machine_node =
             plan.acts.iter().find_map(paused_node).filter(|_| has_virtual_machine);
-        let node = self.virtual_machine.unwrap_or(node);
+        let node = self.virtual_machine_node.unwrap_or(node);
         self.wrong_clock = (self.is_always_strong && plan.seed % 2 == 1).then_some((node, error));
     }
 
     /// Whether a pause stops a node's clocks, which earlier pauses have already left behind by `lag`.
     pub(super) fn stops_clocks(&self, node: usize, lag: Duration) -> bool {
-        self.virtual_machine == Some(node) && lag < CLOCK_LAG_MAX
+        self.virtual_machine_node == Some(node) && lag < CLOCK_LAG_MAX
     }
 
     /// Returns the true wall-clock time. If `wrong_clock` is set, it starts at the largest error instead of 0, so that
@@ -215,12 +215,12 @@ impl Setup {
         WallTime(self.true_wall(now).0.saturating_add_signed(error))
     }
 
-    pub(super) fn has(&self, defect: Defect) -> bool {
+    pub(super) fn has_defect(&self, defect: Defect) -> bool {
         self.defect == Some(defect)
     }
 }
 
 /// The wire level of this build, or for some seeds that of the previous release.
 pub(super) fn recent_level(seed: u64) -> u8 {
-    if seed % PREVIOUS_LEVEL_EVERY == 2 { LEVEL_PREVIOUS } else { LEVEL_MAX }
+    if seed % PREVIOUS_LEVEL_ONE_IN == 2 { LEVEL_PREVIOUS } else { LEVEL_MAX }
 }

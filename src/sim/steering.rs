@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::plan::id_of;
-use super::world::{World, number_of};
+use super::world::{World, index_of};
 use crate::protocol::boundary::Request;
 use crate::protocol::cluster::layout::{CONTROL, Layout};
 use crate::protocol::cluster::switching;
@@ -45,7 +45,7 @@ impl World {
     pub(super) fn settled_mode(&self, node: usize) -> Option<Mode> {
         match self.setup.layout {
             None => self.shard(node).map(Shard::mode),
-            Some(_) => self.host(node)?.stored().table.settled_mode(),
+            Some(_) => self.host(node)?.stored_table().table.settled_mode(),
         }
     }
 
@@ -54,16 +54,16 @@ impl World {
     }
 
     /// The data replicas of all running nodes, as (node, shard id, replica).
-    pub(super) fn replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
+    pub(super) fn data_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
         let hosts = self.hosts();
         hosts.flat_map(|(node, host)| host.data_shards().map(move |(id, shard)| (node, id, shard)))
     }
 
-    /// Like `replicas`, without those that the placement table no longer lists. A node keeps such a replica until its
+    /// Like `data_replicas`, without those that the placement table no longer lists. A node keeps such a replica until its
     /// orphans are dismissed.
-    pub(super) fn placed_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
-        self.replicas().filter(|(node, id, _)| {
-            let stored = self.host(*node).map(|host| host.stored()).unwrap_or_default();
+    pub(super) fn listed_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
+        self.data_replicas().filter(|(node, id, _)| {
+            let stored = self.host(*node).map(|host| host.stored_table()).unwrap_or_default();
             stored
                 .table
                 .placement(*id)
@@ -72,37 +72,37 @@ impl World {
     }
 
     /// Returns why the running nodes have not converged, or `None` if they have and nothing is pending.
-    pub(super) fn unsettled_reason(&self) -> Option<String> {
+    pub(super) fn unconverged_reason(&self) -> Option<String> {
         if self.owes_reply() {
             return Some("a client waits".to_owned());
         }
-        let running_nodes = self.hosts().count();
-        for (node, ..) in self.replicas().filter(|_| self.setup.layout.is_some()) {
-            let table = &self.host(node)?.stored().table;
+        let running_node_count = self.hosts().count();
+        for (node, ..) in self.data_replicas().filter(|_| self.setup.layout.is_some()) {
+            let table = &self.host(node)?.stored_table().table;
             // A table is at rest if all shards have begun to serve, are in the table's mode, and are not moving.
-            if !table.is_at_rest() || table.nodes.len() != running_nodes {
+            if !table.is_at_rest() || table.nodes.len() != running_node_count {
                 return Some(format!("node {node} has the table {table:?}"));
             }
         }
         // Compare each replica's summary (version vector and fingerprint) with that of its shard's first replica.
         // `Posture::Held` means that the replica holds or refuses requests.
         let mut summaries = BTreeMap::new();
-        for (node, id, shard) in self.placed_replicas() {
+        for (node, id, shard) in self.listed_replicas() {
             let is_waiting = shard.is_resync_pending() || shard.posture() == Posture::Held;
             if is_waiting || *summaries.entry(id).or_insert(shard.summary()) != shard.summary() {
                 return Some(format!("shard {id} waits or differs at node {node}"));
             }
         }
-        let shards = self.setup.layout.map_or(1, Layout::shards);
-        (summaries.len() < shards).then(|| "a shard has no replica".to_owned())
+        let shard_count = self.setup.layout.map_or(1, Layout::shards);
+        (summaries.len() < shard_count).then(|| "a shard has no replica".to_owned())
     }
 
     /// Returns the sum of the log slots that all replicas have applied. Use it only to detect progress: in an
     /// unpartitioned cluster each replica counts twice, as its node's home replica and as a data replica.
-    pub(super) fn slots(&self) -> u64 {
+    pub(super) fn applied_slot_total(&self) -> u64 {
         let homes = self.shards().map(|(_, replica)| replica);
         homes
-            .chain(self.replicas().map(|(.., replica)| replica))
+            .chain(self.data_replicas().map(|(.., replica)| replica))
             .filter_map(|replica| replica.strong_status().applied)
             .sum()
     }
@@ -120,16 +120,16 @@ impl World {
                 status.epoch,
                 replica.service(),
                 if replica.is_resync_pending() { ", resyncing" } else { "" },
-                Vec::from_iter(status.voters.iter().map(|voter| number_of(voter.node))),
-                status.primary.map(number_of),
+                Vec::from_iter(status.voters.iter().map(|voter| index_of(voter.node))),
+                status.primary.map(index_of),
                 status.applied,
                 Vec::from_iter(
-                    replica.peers().filter(|peer| replica.is_open_to(*peer)).map(number_of)
+                    replica.peers().filter(|peer| replica.is_open_to(*peer)).map(index_of)
                 ),
                 replica.vector().dots(),
                 fingerprint,
             )
         };
-        self.replicas().chain(control).map(line).collect()
+        self.data_replicas().chain(control).map(line).collect()
     }
 }

@@ -47,18 +47,18 @@ impl Story {
     }
 
     /// Writes a line that starts with the virtual time.
-    pub(super) fn line(&mut self, now: Time, sentence: &str) {
+    pub(super) fn write_line(&mut self, now: Time, sentence: &str) {
         // Writing to a string cannot fail.
         let _ = writeln!(self.text, "{:>15}  {sentence}", now.to_string());
     }
 
     /// Writes an indented line without a time.
-    fn detail_line(&mut self, sentence: &str) {
+    fn write_detail_line(&mut self, sentence: &str) {
         let _ = writeln!(self.text, "{:>15}    {sentence}", "");
     }
 
     /// Writes the run's settings.
-    pub(super) fn begin(&mut self, world: &World) {
+    pub(super) fn write_settings(&mut self, world: &World) {
         let plan = world.plan();
         let settings = &plan.settings;
         let eager = if settings.eager { "with eager pushes" } else { "without eager pushes" };
@@ -70,31 +70,31 @@ impl Story {
             settings.fanout,
             settings.delta_bytes_max,
         );
-        self.line(world.now(), &sentence);
+        self.write_line(world.now(), &sentence);
         let links = match &plan.wires {
             Wires::Uniform(link) => link.to_string(),
             Wires::Profile(profile) => format!("as profile {} says", profile.name()),
         };
-        let lost = match plan.delivery {
+        let loss_handling = match plan.delivery {
             Delivery::Lossy => "lost messages are not resent",
             Delivery::Reliable => "lost messages are resent",
         };
-        self.line(world.now(), &format!("links: {links}; {lost}"));
+        self.write_line(world.now(), &format!("links: {links}; {loss_handling}"));
         let setup = &world.setup;
         let layout = setup.layout.map(|layout| format!("{layout} ")).unwrap_or_default();
         let (durability, level, sync) = (settings.durability, setup.level, setup.sync_time_max);
         let flags = format!("{layout}--durability {durability} --wire-level {level}");
-        self.line(world.now(), &format!("flags: {flags}; syncs within {sync:?}"));
+        self.write_line(world.now(), &format!("flags: {flags}; syncs within {sync:?}"));
         self.name_new_origins(world);
     }
 
     /// Writes the last line: the violation that a checker found (`fault`), or that the run has passed.
-    pub(super) fn end(&mut self, world: &World, fault: Option<&Fault>) {
+    pub(super) fn write_result(&mut self, world: &World, fault: Option<&Fault>) {
         let sentence = match fault {
             Some(fault) => format!("BROKEN {fault}"),
             None => "the end: all replicas have converged and are idle".to_owned(),
         };
-        self.line(world.now(), &sentence);
+        self.write_line(world.now(), &sentence);
     }
 
     /// Gives a name to each running node's origin that has none yet.
@@ -164,7 +164,7 @@ impl Story {
 
     /// Writes `heading`, and under it the effects of the event that was just performed: messages, replies and protocol
     /// events.
-    pub(super) fn step(&mut self, world: &World, heading: String) {
+    pub(super) fn write_step(&mut self, world: &World, heading: String) {
         self.name_new_origins(world);
         let output = world.output();
         let is_idle_wake_up =
@@ -172,7 +172,7 @@ impl Story {
         if is_idle_wake_up {
             return;
         }
-        self.line(world.now(), &heading);
+        self.write_line(world.now(), &heading);
         self.write_sent(world.sent());
         for (_, reply) in &output.reply {
             let sentence = match reply {
@@ -194,11 +194,11 @@ impl Story {
                 Reply::Answer { covers: true, .. } => "tells the client: yes, it has".to_owned(),
                 Reply::Answer { covers: false, .. } => "tells the client: not yet".to_owned(),
             };
-            self.detail_line(&sentence);
+            self.write_detail_line(&sentence);
         }
         for event in &output.events {
             if let Some(sentence) = self.describe_event(world, event) {
-                self.detail_line(&sentence);
+                self.write_detail_line(&sentence);
             }
         }
     }
@@ -209,7 +209,7 @@ impl Story {
             let first = &group[0];
             let what = self.describe_message(first.message());
             let to: Vec<_> = group.iter().map(describe_sending).collect();
-            self.detail_line(&format!(
+            self.write_detail_line(&format!(
                 "sends {what} ({} bytes) to {}",
                 first.bytes(),
                 to.join(", ")

@@ -34,8 +34,8 @@ type Entry = ((u64, u64), usize);
 
 /// The client, and all requests that it has sent.
 #[derive(Debug, Default)]
-pub(super) struct Streams {
-    faults_end: Time,
+pub(super) struct StreamClient {
+    faults_end_at: Time,
     /// The longest pause between two requests.
     pause_max: Duration,
     /// Indexed by the request's number, which is its token counted from `TOKEN_BASE`.
@@ -50,10 +50,10 @@ struct Request {
     reply: Option<(Time, ClientReply)>,
 }
 
-impl Streams {
+impl StreamClient {
     /// Schedules the first request. Requests continue from the end of the warm-up until the faults end.
     pub(super) fn start(&mut self, world: &mut World) {
-        self.faults_end = world.faults_end();
+        self.faults_end_at = world.faults_end();
         // A pause is random, and on average half of the longest.
         self.pause_max = world.plan().faults_end / REQUESTS_PER_RUN * 2;
         world.set_timer(Time::START + world.plan().warm_up, Timer::Stream);
@@ -64,14 +64,14 @@ impl Streams {
     pub(super) fn send_next(&mut self, world: &mut World) {
         let (now, number) = (world.now(), self.requests.len());
         let next = now + world.random_delay(self.pause_max).max(Duration::from_millis(1));
-        if next < self.faults_end {
+        if next < self.faults_end_at {
             world.set_timer(next, Timer::Stream);
         }
-        let Some(node) = world.any_node(None) else { return };
+        let Some(node) = world.random_responsive_node(None) else { return };
         let is_read = world.setup.is_always_strong && number % 3 == 2;
         // An injected bug, to test this checker.
         let limit: &[_] =
-            if world.setup.has(Defect::TrimsStreams) { &["MAXLEN", "2"] } else { &[] };
+            if world.setup.has_defect(Defect::TrimsStreams) { &["MAXLEN", "2"] } else { &[] };
         let command = if is_read {
             read_all_command()
         } else {
@@ -93,30 +93,36 @@ impl Streams {
 
     /// Checks a replica of a converged cluster.
     pub(super) fn check(&self, world: &World, replica: &Shard) -> Result<(), String> {
-        let (read, moment) =
-            (read_all_command().plain(), Moment { wall: wall_at(world.now()), dice: 0 });
+        let (read, moment) = (
+            read_all_command().prepare_unwrapped(),
+            Moment { wall: wall_at(world.now()), dice: 0 },
+        );
         let answer =
             read.task(moment.wall).map(|task| task.read_store(replica.store(), moment).answer);
         let entries = answer.as_ref().and_then(parse_entries);
         let entries = entries.ok_or_else(|| format!("the stream reads as {answer:?}"))?;
-        check(&self.requests, &entries, world.setup.is_always_strong)
+        check_entries(&self.requests, &entries, world.setup.is_always_strong)
     }
 }
 
 /// Checks the final `entries` of the stream against every request and its reply.
-fn check(requests: &[Request], entries: &[Entry], is_always_strong: bool) -> Result<(), String> {
+fn check_entries(
+    requests: &[Request],
+    entries: &[Entry],
+    is_always_strong: bool,
+) -> Result<(), String> {
     // The position in the stream of each request's entry, by the request's number.
     let mut positions = BTreeMap::new();
     for (position, (id, number)) in entries.iter().enumerate() {
-        let is_sent = requests.get(*number).is_some_and(|request| !request.is_read);
-        if !is_sent || positions.insert(*number, position).is_some() {
+        let is_known_append = requests.get(*number).is_some_and(|request| !request.is_read);
+        if !is_known_append || positions.insert(*number, position).is_some() {
             return Err(format!("entry {number} was added more often than it was sent"));
         } else if position > 0 && entries[position - 1].0 >= *id {
             return Err(format!("the ID of entry {number} does not rise"));
         }
     }
     // The least length of the stream at `time`: it includes every entry that was acknowledged before then.
-    let length_at = |time: Time| {
+    let length_min_at = |time: Time| {
         let is_acknowledged = |request: &Request| {
             let reply = request.reply.as_ref();
             reply.is_some_and(|(at, reply)| matches!(reply, ClientReply::Answer(..)) && *at < time)
@@ -126,7 +132,8 @@ fn check(requests: &[Request], entries: &[Entry], is_always_strong: bool) -> Res
         acknowledged.map(|(_, position)| position + 1).max().unwrap_or(0)
     };
     for (number, request) in requests.iter().enumerate() {
-        let (position, length_min) = (positions.get(&number).copied(), length_at(request.sent_at));
+        let (position, length_min) =
+            (positions.get(&number).copied(), length_min_at(request.sent_at));
         let is_valid = match request.reply.as_ref().map(|(_, reply)| reply) {
             // The entry precedes one that was acknowledged before it was sent.
             _ if position.is_some_and(|position| position < length_min) => false,
@@ -186,8 +193,9 @@ mod tests {
             append(2, ClientReply::Unknown),
             append(3, ClientReply::NeedsStrong),
         ];
-        let passes =
-            |requests: &[Request], entries: &[Entry]| check(requests, entries, false).is_ok();
+        let passes = |requests: &[Request], entries: &[Entry]| {
+            check_entries(requests, entries, false).is_ok()
+        };
         let first = ((5, 0), 0);
         assert!(passes(&requests, &[first]));
         assert!(passes(&requests, &[first, ((6, 0), 1)]), "an unknown outcome may be a success");

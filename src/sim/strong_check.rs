@@ -12,7 +12,7 @@
 //! - `forgets`: expired keys are eventually purged.
 //! - `replay`: voters that have applied the same prefix of the log have the same data.
 //! - `goes-on`: once the injected faults have ended, all nodes converge, and each serves a read and a write.
-//! - `stream`: see `streams`. `order` and `lost-update`: see `pipelines`. `past` and `lease`: see `guarantees`.
+//! - `stream`: see `stream_client`. `order` and `lost-update`: see `pipeline_clients`. `past` and `lease`: see `guarantees`.
 //!
 //! Apart from locks, the scenarios that switch modes write each checked key through a single node, which orders its
 //! writes. For `kept` and `sees`, this file decides which writes a reader must see, and `single_writer` then says which
@@ -27,7 +27,7 @@ use super::happening::Happening;
 use super::linearizable::{self, Action, Budget};
 use super::periods;
 use super::plan::ClientRequest;
-use super::records::{Orphans, Record, Records, text};
+use super::records::{ExcusedWrites, Record, Records, text};
 use super::requests::ClientReply;
 use super::scenario::SCENARIO_TTL_MAX;
 use super::single_writer::{acknowledged_at, is_valid_value};
@@ -68,12 +68,12 @@ pub(super) struct StrongChecker {
     /// The clients' history. Each node has one client, so a record's `operation.client` is the index of its node.
     records: Records,
     /// For each (epoch, slot) of the log, the first voter that reached it and that voter's fingerprint there.
-    fingerprints: BTreeMap<(u32, u64), (usize, Fingerprint)>,
+    fingerprints_by_slot: BTreeMap<(u32, u64), (usize, Fingerprint)>,
     /// The members that a switch may have left out: those that a switch request has listed in `without`, and those that
     /// were retired.
     excluded_members: BTreeSet<usize>,
     /// The epochs that have begun.
-    epochs: BTreeSet<u32>,
+    begun_epochs: BTreeSet<u32>,
     /// Turns off `sees`. A test sets this to show that `kept` finds a bug that `sees` would report first.
     pub(super) skips_read_check: bool,
 }
@@ -83,8 +83,8 @@ impl StrongChecker {
         // `count` reports a switch for each two consecutive epochs. A cluster that starts strong enters its first
         // strong epoch without a switch, so leave out epoch 0 for it.
         let starts_strong = world.plan().settings.strong.is_some_and(|strong| strong.starts);
-        let epochs = if starts_strong { BTreeSet::new() } else { BTreeSet::from([0]) };
-        Self { epochs, ..Self::default() }
+        let begun_epochs = if starts_strong { BTreeSet::new() } else { BTreeSet::from([0]) };
+        Self { begun_epochs, ..Self::default() }
     }
 
     /// Returns the records that set or delete `key`, whatever their outcome.
@@ -99,16 +99,16 @@ impl StrongChecker {
 
 impl TrialChecker for StrongChecker {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
-        trial.streams.start(&mut trial.world);
+        trial.stream_client.start(&mut trial.world);
         GuaranteeChecker::start(&mut trial.world);
-        trial.pipelines.start(&mut trial.world);
+        trial.pipeline_clients.start(&mut trial.world);
         trial.run_until(trial.world.faults_end())?;
-        if !trial.wait_for(TIMEOUT, CONVERGENCE_POLL_INTERVAL, Trial::has_settled)? {
-            return Err(trial.fault(None, "goes-on", trial.describe_nodes()));
+        if !trial.wait_for(TIMEOUT, CONVERGENCE_POLL_INTERVAL, Trial::has_converged)? {
+            return Err(trial.new_fault(None, "goes-on", trial.describe_nodes()));
         }
         trial.record_convergence();
         if trial.world.plan().has_deadlines() {
-            trial.await_collection()?;
+            trial.await_purge()?;
         }
         trial.send_final_requests()?;
         trial.check_history()?;
@@ -151,23 +151,26 @@ impl TrialChecker for StrongChecker {
             if let Event::Strong(event) = event
                 && let StrongEvent::Entered { epoch, .. } = **event
             {
-                trial.checks.epochs.insert(epoch.0);
+                trial.checker.begun_epochs.insert(epoch.0);
             } else if let Event::Enrolled { node, state: State::Retired, .. } = event {
-                trial.checks.excluded_members.insert(trial.world.node(*node));
+                trial.checker.excluded_members.insert(trial.world.node(*node));
             }
         }
         replies.iter().try_for_each(|(token, reply)| trial.check_reply(*token, reply))?;
-        trial.checks.records.assign_periods(&trial.world);
+        trial.checker.records.assign_periods(&trial.world);
         for (node, shard) in trial.world.shards() {
             let Some((epoch, slot, fingerprint)) = shard.log_point() else { continue };
-            let (first_node, expected) =
-                *trial.checks.fingerprints.entry((epoch.0, slot)).or_insert((node, fingerprint));
+            let (first_node, expected) = *trial
+                .checker
+                .fingerprints_by_slot
+                .entry((epoch.0, slot))
+                .or_insert((node, fingerprint));
             if expected != fingerprint {
                 let (epoch, first_number) = (epoch.0, first_node + 1);
                 let what = format!(
                     "holds {fingerprint} after {slot} slots of epoch {epoch}, where n{first_number} holds {expected}"
                 );
-                return Err(trial.fault(Some(node), "replay", what));
+                return Err(trial.new_fault(Some(node), "replay", what));
             }
         }
         Ok(())
@@ -178,9 +181,9 @@ impl TrialChecker for StrongChecker {
         // Epoch 1 after epoch 0 is a switch, and so is 2 after 1. An aborted switch goes from 0 straight to 2, and does
         // not count.
         let follows_previous =
-            |epoch: &&u32| epoch.checked_sub(1).is_some_and(|it| self.epochs.contains(&it));
-        verdict.switches = self.epochs.iter().filter(follows_previous).count();
-        (verdict.writes, verdict.conflicts) = (self.records.writes(), 0);
+            |epoch: &&u32| epoch.checked_sub(1).is_some_and(|it| self.begun_epochs.contains(&it));
+        verdict.switches = self.begun_epochs.iter().filter(follows_previous).count();
+        (verdict.writes, verdict.conflicts) = (self.records.acknowledged_write_count(), 0);
     }
 }
 
@@ -188,32 +191,34 @@ impl Trial<'_, StrongChecker> {
     /// Checks `stream` at every running node.
     fn check_stream(&self) -> Result<(), Fault> {
         self.world.shards().try_for_each(|(node, shard)| {
-            let checked = self.streams.check(&self.world, shard);
-            checked.map_err(|what| self.fault(Some(node), "stream", what))
+            let checked = self.stream_client.check(&self.world, shard);
+            checked.map_err(|what| self.new_fault(Some(node), "stream", what))
         })
     }
 
     /// Checks `forgets`: waits until all expired keys are purged. The time limit allows for the longest TTL, and then
     /// for the members to agree that the keys may be purged (see `lifecycle::expiry`).
-    fn await_collection(&mut self) -> Result<(), Fault> {
+    fn await_purge(&mut self) -> Result<(), Fault> {
         let timeout = SCENARIO_TTL_MAX + 3 * GRACE;
         if self.wait_for(timeout, CONVERGENCE_POLL_INTERVAL, |it| it.world.has_collected())? {
             return Ok(());
         }
         let describe_remaining = |(node, shard): (usize, &Shard)| {
-            let (expiring, deleted) =
+            let (expiring, tombstones) =
                 (shard.store().keys_with_deadline(), shard.store().tombstones());
-            format!("n{}: {expiring} keys with deadlines, {deleted} tombstones", node + 1)
+            format!("n{}: {expiring} keys with deadlines, {tombstones} tombstones", node + 1)
         };
         let remaining: Vec<_> = self.world.shards().map(describe_remaining).collect();
-        Err(self.fault(None, "forgets", remaining.join("; ")))
+        Err(self.new_fault(None, "forgets", remaining.join("; ")))
     }
 
     /// Whether all nodes are up, agree on the mode and have the same data, and no client waits.
-    fn has_settled(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let world = &self.world;
-        let all: Vec<_> = world.shards().map(|(_, shard)| shard.strong_status()).collect();
-        all.iter().all(|it| !it.switching && (it.mode, it.epoch) == (all[0].mode, all[0].epoch))
+        let statuses: Vec<_> = world.shards().map(|(_, shard)| shard.strong_status()).collect();
+        statuses
+            .iter()
+            .all(|it| !it.switching && (it.mode, it.epoch) == (statuses[0].mode, statuses[0].epoch))
             && world.is_converged()
             && !world.owes_reply()
     }
@@ -228,9 +233,9 @@ impl Trial<'_, StrongChecker> {
 
     /// Records a reply. In a cluster that switches modes, also checks `sees`, and that a lock is granted only once.
     fn check_reply(&mut self, token: Token, reply: &ClientReply) -> Result<(), Fault> {
-        let index = self.checks.records.on_reply(self.world.now(), token, reply);
-        let index = index.map_err(|what| self.fault(None, "linearizable", what))?;
-        let Some(record) = index.map(|index| &self.checks.records.all[index]) else {
+        let index = self.checker.records.on_reply(self.world.now(), token, reply);
+        let index = index.map_err(|what| self.new_fault(None, "linearizable", what))?;
+        let Some(record) = index.map(|index| &self.checker.records.all[index]) else {
             return Ok(());
         };
         let node = Some(record.operation.client);
@@ -239,24 +244,28 @@ impl Trial<'_, StrongChecker> {
         if self.world.setup.is_always_strong {
             return match reply {
                 ClientReply::NeedsStrong => {
-                    Err(self.fault(node, "linearizable", record.to_string()))
+                    Err(self.new_fault(node, "linearizable", record.to_string()))
                 }
                 _ => Ok(()),
             };
         }
-        let writes = self.checks.writes_to(record.key());
+        let writes = self.checker.writes_to(record.key());
         // The keys `lock…` are set only with `SET NX` and never deleted, so only one write may succeed.
         let acknowledged = writes.iter().filter(|it| acknowledged_at(it).is_some());
         if record.key().starts_with("lock") && acknowledged.count() > 1 {
             let what = format!("was set twice by set-if-absent: {}", format_records(&writes));
-            return Err(self.fault(node, "kept", what));
+            return Err(self.new_fault(node, "kept", what));
         }
         if record.read_value().is_none_or(|value_read| {
-            self.checks.skips_read_check || self.is_valid_read(record, value_read, &writes)
+            self.checker.skips_read_check || self.is_valid_read(record, value_read, &writes)
         }) {
             Ok(())
         } else {
-            Err(self.fault(node, "sees", format!("{record}, after {}", format_records(&writes))))
+            Err(self.new_fault(
+                node,
+                "sees",
+                format!("{record}, after {}", format_records(&writes)),
+            ))
         }
     }
 
@@ -270,7 +279,7 @@ impl Trial<'_, StrongChecker> {
     ///
     /// No read has to reflect a write that was set aside as an orphan.
     fn is_valid_read(&self, read: &Record, value_read: Option<&str>, writes: &[&Record]) -> bool {
-        let (checker, sent_at) = (&self.checks, read.operation.asked);
+        let (checker, sent_at) = (&self.checker, read.operation.asked);
         let Some(shard) = self.world.shard(read.operation.client) else { return true };
         // `is_filling` means resyncing. Such a node's data is incomplete, so its reads are not checked.
         if writes.is_empty() || shard.is_filling() {
@@ -279,14 +288,15 @@ impl Trial<'_, StrongChecker> {
         // An eventual read is compared with the reader's current version vector, which is fair only if the read was
         // answered at once. A read that had to wait is released together with other requests. If later writes are among
         // those, the vector now includes writes that the read could not see.
-        let is_immediate = sent_at == self.world.now();
+        let was_answered_at_once = sent_at == self.world.now();
         let status = shard.strong_status();
-        let is_in_newest_epoch = checker.epochs.last().is_none_or(|newest| *newest == status.epoch);
+        let is_in_newest_epoch =
+            checker.begun_epochs.last().is_none_or(|newest| *newest == status.epoch);
         // After a switch back to eventual mode, a node serves from its own copy only once it has all of the log's
         // writes.
         let is_earlier_strong_write =
             |stamp: Stamp| stamp.epoch.is_strong() && stamp.epoch.0 < status.epoch;
-        let orphans = self.orphans();
+        let excused = self.excused_writes();
         // Whether a write may be a late write that the reader cannot see yet: an eventual write by a left-out member.
         // From wire level 24 the writer itself must see it, because it merges its late writes before it serves again.
         let may_be_late = |write: &Record| {
@@ -295,13 +305,13 @@ impl Trial<'_, StrongChecker> {
                 && write.written.is_some_and(|(stamp, _)| !stamp.epoch.is_strong())
                 && (writer != read.operation.client || shard.state().level().get() <= LEVEL_23)
         };
-        let is_visible_in_strong_mode = |write: &Record| {
+        let must_see_in_strong_mode = |write: &Record| {
             acknowledged_at(write) < Some(sent_at)
                 && !may_be_late(write)
-                && !orphans.explains_absence_of(write)
+                && !excused.explains_absence_of(write)
         };
-        let is_visible_in_eventual_mode = |write: &Record| {
-            !orphans.explains_absence_of(write)
+        let must_see_in_eventual_mode = |write: &Record| {
+            !excused.explains_absence_of(write)
                 && write
                     .written
                     .is_some_and(|(stamp, dot)| shard.holds(dot) || is_earlier_strong_write(stamp))
@@ -310,10 +320,11 @@ impl Trial<'_, StrongChecker> {
         match status.posture {
             // The node serves from its own copy, as in eventual mode.
             Posture::Direct => {
-                !is_immediate || is_valid_value(writes, value_read, is_visible_in_eventual_mode)
+                !was_answered_at_once
+                    || is_valid_value(writes, value_read, must_see_in_eventual_mode)
             }
             _ if is_strong_epoch && is_in_newest_epoch => {
-                is_valid_value(writes, value_read, is_visible_in_strong_mode)
+                is_valid_value(writes, value_read, must_see_in_strong_mode)
             }
             // A switch is under way, so it is not known which mode has served the read.
             _ => true,
@@ -322,9 +333,9 @@ impl Trial<'_, StrongChecker> {
 
     /// Returns the orphans of all running nodes. If no member can have been left out, returns none, because an orphan
     /// is then no excuse for a missing write.
-    fn orphans(&self) -> Orphans {
-        let shards = self.world.shards().filter(|_| !self.checks.excluded_members.is_empty());
-        Orphans::of(&self.world.setup, shards.map(|(_, shard)| shard))
+    fn excused_writes(&self) -> ExcusedWrites {
+        let shards = self.world.shards().filter(|_| !self.checker.excluded_members.is_empty());
+        ExcusedWrites::from_orphans(&self.world.setup, shards.map(|(_, shard)| shard))
     }
 
     /// Sends a final write to every node (`goes-on`), and then reads every key at every node (`kept`).
@@ -337,22 +348,23 @@ impl Trial<'_, StrongChecker> {
             })?;
         }
         let mut keys: BTreeSet<_> =
-            self.checks.records.all.iter().map(|it| it.key().to_owned()).collect();
+            self.checker.records.all.iter().map(|it| it.key().to_owned()).collect();
         // In eventual mode the final writes have no order, so their key is not checked.
         keys.retain(|key| is_always_strong || key != FINAL_KEY);
-        let orphans = self.orphans();
+        let excused = self.excused_writes();
         for (node, key) in (0..nodes).flat_map(|node| keys.iter().map(move |key| (node, key))) {
-            let read = self
+            let read_index = self
                 .retry_until_acknowledged(node, |_| ClientRequest::Get(key.clone().into_bytes()))?;
-            let (read, writes) = (&self.checks.records.all[read], self.checks.writes_to(key));
+            let (read, writes) =
+                (&self.checker.records.all[read_index], self.checker.writes_to(key));
             let value_read = read.read_value().flatten();
-            let must_survive = |it: &Record| !orphans.explains_absence_of(it);
+            let must_survive = |it: &Record| !excused.explains_absence_of(it);
             if !is_always_strong
                 && !writes.is_empty()
                 && !is_valid_value(&writes, value_read, must_survive)
             {
                 let what = format!("{read}, after {}", format_records(&writes));
-                return Err(self.fault(Some(node), "kept", what));
+                return Err(self.new_fault(Some(node), "kept", what));
             }
         }
         Ok(())
@@ -368,18 +380,18 @@ impl Trial<'_, StrongChecker> {
     ) -> Result<usize, Fault> {
         let deadline = self.world.now() + TIMEOUT;
         loop {
-            let index = self.checks.records.all.len();
+            let index = self.checker.records.all.len();
             let token = Token(FINAL_TOKEN_BASE + index as u64);
             self.step(
                 Happening::Requests { node, requests: vec![(token, request(index))] }.into(),
             )?;
             self.wait_for(TIMEOUT, REPLY_POLL_INTERVAL, |it| !it.world.owes_reply())?;
-            let record = &self.checks.records.all[index];
+            let record = &self.checker.records.all[index];
             if record.is_acknowledged() {
                 return Ok(index);
             } else if self.world.now() >= deadline {
                 let what = format!("does not serve {record}; {}", self.describe_nodes());
-                return Err(self.fault(Some(node), "goes-on", what));
+                return Err(self.new_fault(Some(node), "goes-on", what));
             }
             self.run_until(self.world.now() + CONVERGENCE_POLL_INTERVAL)?;
         }
@@ -388,10 +400,10 @@ impl Trial<'_, StrongChecker> {
     /// Checks `linearizable`.
     fn check_history(&self) -> Result<(), Fault> {
         if !self.world.setup.is_always_strong {
-            return periods::check(&self.checks.records.all)
-                .map_err(|what| self.fault(None, "linearizable", what));
+            return periods::check(&self.checker.records.all)
+                .map_err(|what| self.new_fault(None, "linearizable", what));
         }
-        let verdict = self.checks.records.history().check(SEARCH_BUDGET);
+        let verdict = self.checker.records.history().check(SEARCH_BUDGET);
         // `Undecided` lists the keys whose search ran out of steps, which is normally tolerated. But the scenarios only
         // set and read the keys that start with `p`, and such a history needs no search. If one of those is undecided,
         // the checker itself has failed.
@@ -400,7 +412,7 @@ impl Trial<'_, StrongChecker> {
             _ => false,
         };
         if verdict.is_violated() || is_undecided {
-            Err(self.fault(None, "linearizable", verdict.to_string()))
+            Err(self.new_fault(None, "linearizable", verdict.to_string()))
         } else {
             Ok(())
         }

@@ -14,9 +14,9 @@ use std::time::Duration;
 use super::happening::{Happening, SimEvent};
 use super::plan::{Act, Plan, Settings, StrongSettings, Wires};
 use super::requests::{ClientReply, Command};
-use super::rig::DETECTION;
+use super::rig::FAILURE_DETECTION_DELAY;
 use super::setup::Setup;
-use super::world::{World, number_of};
+use super::world::{World, index_of};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::Durability;
 use crate::protocol::model::level::{LEVEL_28, LEVEL_MAX};
@@ -72,13 +72,13 @@ impl TimingCluster {
             ..Settings::default()
         };
         let wires = Wires::Profile(Box::new(Profile::builtin(profile).unwrap()));
-        let plan = Plan::idle("timing", 1, voters + 1, settings, wires);
-        let plan = Plan { detection: DETECTION, ..plan };
+        let plan = Plan::without_acts("timing", 1, voters + 1, settings, wires);
+        let plan = Plan { detection: FAILURE_DETECTION_DELAY, ..plan };
         let mut setup = Setup {
             layout: is_partitioned.then(|| Layout::new(1, voters).unwrap()),
             consistency_flag: is_partitioned.then_some(Mode::Strong),
             has_startup: true,
-            orders_some_reads: false,
+            logs_some_reads: false,
             sync_time_max: MS / 2,
             // Node 0's clock is off by 0 ms, so all clocks are right. This is not the same as `None`, because
             // `Setup::true_wall` adds 20 s to every clock while `wrong_clock` is set. If a test set it only later, all
@@ -92,12 +92,12 @@ impl TimingCluster {
         let mut cluster =
             Self { world, voters: Vec::new(), non_voter: 0, hung_node: None, sent_at, replies };
         cluster.advance(15 * SECOND);
-        assert_eq!(cluster.world.unsettled_reason(), None);
+        assert_eq!(cluster.world.unconverged_reason(), None);
         let voting = Vec::from_iter(
-            cluster.world.placed_replicas().filter(|(.., replica)| replica.has_vote()),
+            cluster.world.listed_replicas().filter(|(.., replica)| replica.has_vote()),
         );
         let (.., first_replica) = voting[0];
-        let primary = first_replica.strong_status().primary.map(number_of);
+        let primary = first_replica.strong_status().primary.map(index_of);
         cluster.voters = voting.iter().map(|(node, ..)| *node).collect();
         cluster.voters.sort_by_key(|node| Some(*node) != primary);
         assert_eq!(cluster.voters.len(), voters);
@@ -171,7 +171,7 @@ impl TimingCluster {
     /// Pauses a node for `time` as a virtual machine: its clocks stop, and stay behind afterwards.
     fn pause_machine(&mut self, node: usize, time: Duration) {
         self.advance(10 * MS);
-        self.world.setup.virtual_machine = Some(node);
+        self.world.setup.virtual_machine_node = Some(node);
         self.act(Act::Pause(node));
         self.advance(time);
         self.act(Act::Resume(node));
@@ -490,7 +490,7 @@ fn locks_are_granted_beside_large_values_and_a_slow_voter() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
     for is_partitioned in [false, true] {
-        for detection in [DETECTION, 8 * SECOND] {
+        for detection in [FAILURE_DETECTION_DELAY, 8 * SECOND] {
             let mut cluster = TimingCluster::new(is_partitioned);
             cluster.world.plan.detection = detection;
             let mut tokens = Vec::new();

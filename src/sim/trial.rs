@@ -15,13 +15,13 @@ use serde::Serialize;
 use super::check::{Checks, Fault};
 use super::guarantees::GuaranteeChecker;
 use super::happening::{Happening, SimEvent, Timer};
-use super::pipelines::Pipelines;
+use super::pipelines::PipelineClients;
 use super::plan::Plan;
 use super::requests::ClientReply;
 use super::scenario::SCENARIO_TTL_MAX;
 use super::setup::Setup;
 use super::story::Story;
-use super::streams::Streams;
+use super::streams::StreamClient;
 use super::strong_check::StrongChecker;
 use super::tally::Tally;
 use super::world::World;
@@ -36,7 +36,7 @@ use crate::protocol::wire::outcome::Token;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The length of the final idle period, in intervals between gossip rounds.
-const QUIET_ROUNDS: u32 = 3;
+const IDLE_ROUNDS: u32 = 3;
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -106,11 +106,11 @@ pub struct VerdictJson {
 pub(super) struct Trial<'a, C> {
     pub(super) world: World,
     /// The checker for this kind of cluster.
-    pub(super) checks: C,
+    pub(super) checker: C,
     /// This field and the next two are extra clients, each with checks of its own. They are idle unless the checker
     /// starts them.
-    pub(super) streams: Streams,
-    pub(super) pipelines: Pipelines,
+    pub(super) stream_client: StreamClient,
+    pub(super) pipeline_clients: PipelineClients,
     guarantees: GuaranteeChecker,
     story: Option<&'a mut Story>,
     /// The result so far.
@@ -154,29 +154,34 @@ pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
 
 /// Runs a world that has not started yet under the given checker.
 pub(super) fn run_with_checker<C: TrialChecker>(
-    checks: C,
+    checker: C,
     world: World,
     story: Option<&mut Story>,
 ) -> Verdict {
     let verdict = Verdict::new(&world);
-    let (streams, pipelines, guarantees) = Default::default();
-    let mut trial = Trial { world, checks, streams, pipelines, guarantees, story, verdict };
-    trial.story.iter_mut().for_each(|story| story.begin(&trial.world));
+    let (stream_client, pipeline_clients, guarantees) = Default::default();
+    let mut trial =
+        Trial { world, checker, stream_client, pipeline_clients, guarantees, story, verdict };
+    trial.story.iter_mut().for_each(|story| story.write_settings(&trial.world));
     let fault = C::run(&mut trial).err().or_else(|| {
-        trial.pipelines.check().err().map(|(checker, what)| trial.fault(None, checker, what))
+        trial
+            .pipeline_clients
+            .check()
+            .err()
+            .map(|(check_name, what)| trial.new_fault(None, check_name, what))
     });
-    let Trial { world, checks, story, mut verdict, .. } = trial;
-    story.into_iter().for_each(|story| story.end(&world, fault.as_ref()));
+    let Trial { world, checker, story, mut verdict, .. } = trial;
+    story.into_iter().for_each(|story| story.write_result(&world, fault.as_ref()));
     // A run that has converged reports only the messages until then, which `record_convergence` has saved.
     if verdict.converged_after.is_none() {
         verdict.tally = *world.tally();
     }
-    checks.count(&mut verdict);
+    checker.count(&mut verdict);
     Verdict { fault, lasted: world.now().since(Time::START), ..verdict }
 }
 
 impl<C: TrialChecker> Trial<'_, C> {
-    /// Performs and checks all events up to `end`.
+    /// Performs and checks all events up to `write_result`.
     pub(super) fn run_until(&mut self, end: Time) -> Result<(), Fault> {
         while let Some(event) = self.world.next_event(end) {
             self.step(event)?;
@@ -206,24 +211,24 @@ impl<C: TrialChecker> Trial<'_, C> {
     /// it, so that the trace shows the event.
     pub(super) fn step(&mut self, event: SimEvent) -> Result<(), Fault> {
         self.verdict.steps += 1;
-        let (check_before, timer) = match &event {
-            SimEvent::Plain(happening) => (self.checks.before(&self.world, happening), None),
+        let (result_before, timer) = match &event {
+            SimEvent::Plain(happening) => (self.checker.before(&self.world, happening), None),
             SimEvent::Routed { .. } => (Ok(()), None),
             SimEvent::Timer(timer) => (Ok(()), Some(*timer)),
         };
         let heading = self.story.as_ref().and_then(|story| story.heading(&self.world, &event));
         self.world.perform_event(event);
         match timer {
-            Some(Timer::Stream) => self.streams.send_next(&mut self.world),
+            Some(Timer::Stream) => self.stream_client.send_next(&mut self.world),
             Some(Timer::Pipeline(client)) => {
-                self.pipelines.send_next(&mut self.world, client as usize)
+                self.pipeline_clients.send_next(&mut self.world, client as usize)
             }
             Some(Timer::Guarantee) => self.guarantees.send_next(&mut self.world),
             Some(timer) => C::timer(self, timer)?,
             None => {}
         }
         if let Some((story, heading)) = self.story.as_mut().zip(heading) {
-            story.step(&self.world, heading);
+            story.write_step(&self.world, heading);
         }
         let events = self.world.output().events.iter();
         self.verdict.conflicts +=
@@ -231,12 +236,14 @@ impl<C: TrialChecker> Trial<'_, C> {
         let (now, mut replies) =
             (self.world.now(), std::mem::take(&mut self.world.effects.client_replies));
         // The extra clients take their own replies, and the checker gets the rest.
-        replies.retain(|(token, reply)| !self.streams.take_reply(now, *token, reply));
-        replies.retain(|(token, reply)| !self.pipelines.take_reply(&mut self.world, *token, reply));
-        check_before?;
+        replies.retain(|(token, reply)| !self.stream_client.take_reply(now, *token, reply));
+        replies.retain(|(token, reply)| {
+            !self.pipeline_clients.take_reply(&mut self.world, *token, reply)
+        });
+        result_before?;
         self.guarantees
             .check_step(&self.world, &mut replies)
-            .map_err(|(checker, what)| self.fault(None, checker, what))?;
+            .map_err(|(check_name, what)| self.new_fault(None, check_name, what))?;
         C::after(self, replies)
     }
 
@@ -250,7 +257,7 @@ impl<C: TrialChecker> Trial<'_, C> {
     /// Adds a line to the trace, if tracing is on.
     pub(super) fn trace(&mut self, line: impl FnOnce(&C) -> String) {
         if let Some(story) = &mut self.story {
-            story.line(self.world.now(), &line(&self.checks));
+            story.write_line(self.world.now(), &line(&self.checker));
         }
     }
 
@@ -258,9 +265,14 @@ impl<C: TrialChecker> Trial<'_, C> {
         self.story.is_some()
     }
 
-    /// Returns a violation that `checker` has found now, with the description `what`.
-    pub(super) fn fault(&self, node: Option<usize>, checker: &'static str, what: String) -> Fault {
-        Fault { at: self.world.now(), node, checker, what }
+    /// Returns a violation that `check_name` has found now, with the description `what`.
+    pub(super) fn new_fault(
+        &self,
+        node: Option<usize>,
+        check_name: &'static str,
+        what: String,
+    ) -> Fault {
+        Fault { at: self.world.now(), node, checker: check_name, what }
     }
 }
 
@@ -282,14 +294,14 @@ impl TrialChecker for Checks {
             if plan.has_deadlines() { SCENARIO_TTL_MAX + 2 * GRACE } else { Duration::ZERO };
         trial.run_until(trial.world.faults_end())?;
         if !trial.wait_for(timeout, POLL_INTERVAL, |trial| trial.world.is_converged())? {
-            let what = match trial.checks.finish(&trial.world) {
+            let what = match trial.checker.finish(&trial.world) {
                 Err(fault) => format!("differ {timeout:?} after the faults have ended: {fault}"),
                 Ok(()) => format!("do not agree {timeout:?} after the faults have ended"),
             };
-            return Err(trial.fault(None, "same", what));
+            return Err(trial.new_fault(None, "same", what));
         }
         trial.record_convergence();
-        trial.checks.finish(&trial.world)?;
+        trial.checker.finish(&trial.world)?;
         // A timeout is not an error here, because `quiet` below reports any tombstones and expired keys that are left.
         trial.wait_for(all_pairs_time + purge_time, POLL_INTERVAL, |trial| {
             trial.world.has_collected()
@@ -297,10 +309,10 @@ impl TrialChecker for Checks {
         // Let any stalled exchange time out.
         trial.run_until(trial.world.now() + PATIENCE + PATIENCE / 2)?;
         trial.world.reset_tally();
-        trial.run_until(trial.world.now() + interval * QUIET_ROUNDS)?;
+        trial.run_until(trial.world.now() + interval * IDLE_ROUNDS)?;
         // Check that the idle nodes have only opened rounds.
-        trial.checks.quiet(&trial.world)?;
-        trial.checks.finish(&trial.world)
+        trial.checker.quiet(&trial.world)?;
+        trial.checker.finish(&trial.world)
     }
 
     fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
@@ -308,7 +320,7 @@ impl TrialChecker for Checks {
     }
 
     fn after(trial: &mut Trial<'_, Self>, _: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
-        trial.checks.after(&trial.world)
+        trial.checker.after(&trial.world)
     }
 
     fn count(&self, verdict: &mut Verdict) {

@@ -4,7 +4,7 @@
 //! drives it one step at a time: [`World::next`] advances time to the next event and returns it, and [`World::perform`]
 //! executes it. Between the two, checkers can inspect all state.
 //!
-//! The world owns the clock, the network and the machines (`Node`), which are identified by their index. A machine has
+//! The world owns the clock, the network and the machines (`Machine`), which are identified by their index. A machine has
 //! a disk. While it runs it also has a `Host`, the simulated process with its replicas.
 //!
 //! A world with a *layout* is a partitioned cluster (`--shards`). The public methods call an event a `Happening`.
@@ -71,14 +71,14 @@ impl fmt::Debug for World {
 
 /// A machine: the state of a node that outlives its process.
 #[derive(Default)]
-pub(super) struct Node {
+pub(super) struct Machine {
     /// The running process; `None` while the node is stopped.
     host: Option<Host>,
     start_count: u32,
     /// The highest `Config::incarnation` that it has used. Without a disk, the next start continues from here.
     last_incarnation: u64,
     pub(super) disk: Disk,
-    pub(super) paused: bool,
+    pub(super) is_paused: bool,
     /// Since when its clocks have been stopped, if they are.
     clocks_stopped_at: Option<Time>,
     /// The time that its clocks have missed in earlier pauses.
@@ -99,7 +99,7 @@ pub(super) struct Node {
     /// The earliest wake-up that is in the schedule. Entries cannot be cancelled, so it may be obsolete.
     earliest_scheduled_wake: Option<Time>,
     /// For each peer, the number of the connection that this node believes to be up; 0 for none.
-    pub(super) connections: Sparse<u32>,
+    pub(super) believed_connections: Sparse<u32>,
 }
 
 /// A cluster in virtual time. See the module's documentation.
@@ -109,16 +109,16 @@ pub struct World {
     pub(super) now: Time,
     pub(super) schedule: Schedule,
     pub(super) network: Network,
-    pub(super) nodes: Vec<Node>,
+    pub(super) nodes: Vec<Machine>,
     /// The outputs of the last step.
     pub(super) effects: Effects,
     /// Whether the last step's messages are kept in `sent`.
-    keeps_sent: bool,
+    keeps_sent_messages: bool,
     sent: Vec<Sent>,
     /// Counts the replication messages and transfer frames that were sent.
     tally: Tally,
     /// Counts the messages of a partitioned cluster's routing layer.
-    pub(super) routed: Count,
+    pub(super) routed_tally: Count,
     /// The sender, receiver and size of each frame sent over a link. Recorded only if a caller sets and drains it.
     pub(super) sent_frames: Option<Vec<(usize, usize, usize)>>,
     #[cfg(test)]
@@ -147,7 +147,7 @@ impl Sent {
     }
 }
 
-impl Node {
+impl Machine {
     pub(super) fn is_up(&self) -> bool {
         self.host.is_some()
     }
@@ -157,7 +157,7 @@ impl Node {
     fn unpause(&mut self, now: Time) -> bool {
         let missed = self.clocks_stopped_at.take().map(|at| now.since(at));
         self.clock_lag += missed.filter(|it| *it >= CLOCK_STOP_MIN).unwrap_or_default();
-        std::mem::take(&mut self.paused)
+        std::mem::take(&mut self.is_paused)
     }
 }
 
@@ -172,19 +172,19 @@ impl World {
 
     /// Creates a world with further settings. With a shard layout, the cluster has to form first, so the caller starts
     /// the plan's timeline with [`World::begin_load`].
-    pub(super) fn with_setup(plan: Plan, setup: Setup, keeps_sent: bool) -> Self {
+    pub(super) fn with_setup(plan: Plan, setup: Setup, keeps_sent_messages: bool) -> Self {
         let nodes = (0..plan.nodes)
-            .map(|node| Node { is_dialable: node < setup.seed_nodes, ..Node::default() });
+            .map(|node| Machine { is_dialable: node < setup.seed_nodes, ..Machine::default() });
         let mut world = Self {
             now: Time::START,
             schedule: Schedule::new(),
             network: Network::new(&plan, fastrand::Rng::with_seed(plan.seed).fork()),
             nodes: nodes.collect(),
             effects: Effects::default(),
-            keeps_sent,
+            keeps_sent_messages,
             sent: Vec::new(),
             tally: Tally::default(),
-            routed: Count::default(),
+            routed_tally: Count::default(),
             sent_frames: None,
             plan,
             setup,
@@ -232,7 +232,7 @@ impl World {
 
     /// Whether a node is paused.
     pub fn is_paused(&self, node: usize) -> bool {
-        self.nodes[node].paused
+        self.nodes[node].is_paused
     }
 
     /// Returns the replies and events of the last step, without its messages.
@@ -257,7 +257,7 @@ impl World {
 
     /// Resets the message counts to zero.
     pub fn reset_tally(&mut self) {
-        (self.tally, self.routed) = Default::default();
+        (self.tally, self.routed_tally) = Default::default();
     }
 
     /// Whether all nodes are up and have the same version vector and fingerprint, and none is resyncing.
@@ -265,7 +265,7 @@ impl World {
         let mut summaries = self.shards().map(|(_, shard)| shard.summary());
         let first = summaries.next();
         // `is_filling` means resyncing.
-        let are_all_ready = self.nodes.iter().all(Node::is_up)
+        let are_all_ready = self.nodes.iter().all(Machine::is_up)
             && self.shards().all(|(_, shard)| !shard.is_filling());
         are_all_ready && summaries.all(|summary| Some(summary) == first)
     }
@@ -283,7 +283,7 @@ impl World {
 
     /// The node of an id.
     pub fn node(&self, id: NodeId) -> usize {
-        number_of(id)
+        index_of(id)
     }
 
     /// How often a node has started.
@@ -308,7 +308,7 @@ impl World {
         match happening {
             Happening::Act(act) => self.act(act),
             Happening::Requests { node, requests } => {
-                self.with_host(node, |host| host.request(&requests));
+                self.with_host(node, |host| host.submit_unordered(&requests));
             }
             Happening::Message { from, to, envelope } => self.with_host(to, |host| {
                 host.input(envelope.shard, Input::Message(id_of(from), envelope));
@@ -352,8 +352,8 @@ impl World {
     }
 
     /// Returns the time on a node's monotonic clock, from which its wall clock is derived.
-    pub(super) fn clock(&self, node: usize) -> Time {
-        let Node { clocks_stopped_at, clock_lag, .. } = self.nodes[node];
+    pub(super) fn monotonic_time(&self, node: usize) -> Time {
+        let Machine { clocks_stopped_at, clock_lag, .. } = self.nodes[node];
         Time::START + clocks_stopped_at.unwrap_or(self.now).since(Time::START + clock_lag)
     }
 
@@ -368,7 +368,7 @@ impl World {
     }
 
     /// Whether a node is up, and has not restarted since its start number `incarnation`.
-    pub(super) fn still_runs(&self, node: usize, incarnation: u32) -> bool {
+    pub(super) fn is_same_incarnation(&self, node: usize, incarnation: u32) -> bool {
         self.nodes[node].is_up() && self.incarnation(node) == incarnation
     }
 
@@ -377,7 +377,7 @@ impl World {
     }
 
     /// A random responsive node.
-    pub(super) fn any_node(&mut self, except: Option<usize>) -> Option<usize> {
+    pub(super) fn random_responsive_node(&mut self, except: Option<usize>) -> Option<usize> {
         let candidates =
             (0..self.nodes.len()).filter(|it| self.is_responsive(*it) && Some(*it) != except);
         let candidates: Vec<_> = candidates.collect();
@@ -388,7 +388,7 @@ impl World {
     pub(super) fn durable_copy(&self, node: usize, shard: ShardId) -> Option<Shard> {
         let (disk, id) = (&self.nodes[node].disk, id_of(node));
         // The copy is only inspected, so its seeds and its origin do not matter.
-        let recovery = disk.recover(disk.durable(), 0, |it| it == shard).remove(&shard)?;
+        let recovery = disk.recover(disk.durable_end(), 0, |it| it == shard).remove(&shard)?;
         let (replica, _) = recovery.into_shard(Config::new(id, Origin::of(id, 1), 0), 0);
         Some(replica)
     }
@@ -398,11 +398,11 @@ impl World {
     pub(super) fn begin_load(&mut self, warm_up: Duration) {
         self.plan.warm_up = warm_up;
         let begin = Time::START + warm_up;
-        self.schedule.push(begin, Scheduled::Begin);
-        for (number, (at, _)) in self.plan.acts.iter().enumerate() {
-            self.schedule.push(begin + *at, Scheduled::Act(to_u32(number)));
+        self.schedule.push(begin, Scheduled::EndWarmUp);
+        for (act_index, (at, _)) in self.plan.acts.iter().enumerate() {
+            self.schedule.push(begin + *at, Scheduled::Act(to_u32(act_index)));
         }
-        for (at, node, delay) in &self.setup.delays {
+        for (at, node, delay) in &self.setup.delay_changes {
             self.schedule.push(begin + *at, Scheduled::SetDelay(to_u32(*node), *delay));
         }
         self.schedule.push(self.faults_end(), Scheduled::Act(FAULTS_END_ACT));
@@ -453,14 +453,14 @@ impl World {
         self.sent.clear();
     }
 
-    /// Runs `input` on a node's host, if the node is up. Then schedules the disk syncs, the messages and the wake-up
+    /// Runs `action` on a node's host, if the node is up. Then schedules the disk syncs, the messages and the wake-up
     /// that the host has asked for.
-    pub(super) fn with_host(&mut self, node: usize, input: impl FnOnce(&mut HostContext<'_>)) {
-        let (now, lag) = (self.clock(node), self.nodes[node].clock_lag);
+    pub(super) fn with_host(&mut self, node: usize, action: impl FnOnce(&mut HostContext<'_>)) {
+        let (now, lag) = (self.monotonic_time(node), self.nodes[node].clock_lag);
         let Self { plan, setup, nodes, effects, .. } = self;
-        let Node { host: Some(host), disk, start_count, .. } = &mut nodes[node] else { return };
+        let Machine { host: Some(host), disk, start_count, .. } = &mut nodes[node] else { return };
         let mut context = HostContext { now, plan, setup, host, disk, effects };
-        input(&mut context);
+        action(&mut context);
         context.run_deferred();
         let wake_delay_min = setup.layout.map_or(Duration::ZERO, |_| WAKE_INTERVAL_MIN);
         // The host's times are on its own clock, which is `lag` behind the world's.
@@ -469,7 +469,7 @@ impl World {
         for (after, frames) in self.effects.syncs.drain(..) {
             self.schedule.push(
                 self.now + after,
-                Scheduled::Sync { node: to_u32(node), incarnation, frames },
+                Scheduled::Sync { node: to_u32(node), incarnation, frame_count: frames },
             );
         }
         self.send_all(node);
@@ -478,12 +478,12 @@ impl World {
 
     /// Records when a node wants to wake, and schedules that unless an entry at or before that time exists.
     fn set_wake(&mut self, node: usize, wake: Option<Time>) {
-        let state = &mut self.nodes[node];
-        state.wake_at = wake;
+        let machine = &mut self.nodes[node];
+        machine.wake_at = wake;
         if let Some(at) = wake
-            && state.earliest_scheduled_wake.is_none_or(|scheduled| at < scheduled)
+            && machine.earliest_scheduled_wake.is_none_or(|scheduled| at < scheduled)
         {
-            state.earliest_scheduled_wake = Some(at);
+            machine.earliest_scheduled_wake = Some(at);
             self.schedule.push(at.max(self.now), Scheduled::Wake(to_u32(node)));
         }
     }
@@ -491,13 +491,13 @@ impl World {
     /// Processes a queue entry. Returns the event for the caller, or `None` if the entry is internal or obsolete.
     fn process_entry(&mut self, entry: Scheduled) -> Option<SimEvent> {
         match entry {
-            Scheduled::Begin => {
+            Scheduled::EndWarmUp => {
                 self.end_warm_up();
                 None
             }
             Scheduled::Act(FAULTS_END_ACT) => Some(Happening::Act(Act::FaultsEnd).into()),
             Scheduled::Timer(timer) => Some(SimEvent::Timer(timer)),
-            Scheduled::Act(number) => self.planned_event(number),
+            Scheduled::Act(act_index) => self.planned_event(act_index),
             Scheduled::Deliver(message) => self.deliver(message),
             Scheduled::Resend(resend) => {
                 self.network.resend(self.now, resend, &mut self.schedule);
@@ -512,26 +512,26 @@ impl World {
                 None
             }
             Scheduled::Wake(node) => self.wake_event(node as usize),
-            Scheduled::Postponed(event) => self.unless_paused(*event),
+            Scheduled::Postponed(event) => self.pass_or_queue(*event),
             Scheduled::Sync { node, incarnation, .. }
                 if self.incarnation(node as usize) != incarnation =>
             {
                 None
             }
-            Scheduled::Sync { node, frames, .. } => {
-                self.unless_paused(Happening::Synced { node: node as usize, frames })
+            Scheduled::Sync { node, frame_count: frames, .. } => {
+                self.pass_or_queue(Happening::Synced { node: node as usize, frames })
             }
             // The node has stopped since this entry was scheduled, and so has forgotten the connection. Drop the entry.
             // If the node has restarted, it would otherwise get a `PeerUp` for a dead link, and never a matching
             // `PeerDown`.
             Scheduled::PeerUp(node, peer)
-                if self.nodes[node as usize].connections[peer as usize] == 0 =>
+                if self.nodes[node as usize].believed_connections[peer as usize] == 0 =>
             {
                 None
             }
             Scheduled::PeerUp(node, peer) => {
                 let (node, peer) = (node as usize, peer as usize);
-                self.unless_paused(Happening::PeerUp { node, peer })
+                self.pass_or_queue(Happening::PeerUp { node, peer })
             }
             // No timeout fires while the node's clocks are stopped, so try again later.
             Scheduled::PeerDown { node, .. }
@@ -542,12 +542,12 @@ impl World {
             }
             Scheduled::PeerDown { node, peer, connection } => {
                 let (node, peer) = (node as usize, peer as usize);
-                let believed_connection = &mut self.nodes[node].connections[peer];
+                let believed_connection = &mut self.nodes[node].believed_connections[peer];
                 if *believed_connection != connection {
                     return None;
                 }
                 *believed_connection = 0;
-                self.unless_paused(Happening::PeerDown { node, peer })
+                self.pass_or_queue(Happening::PeerDown { node, peer })
             }
             Scheduled::ProfileCutChanges(one, other) => {
                 self.apply_profile_cuts(one as usize, other as usize);
@@ -589,18 +589,18 @@ impl World {
     }
 
     /// Returns the event for the plan's act with this index.
-    fn planned_event(&mut self, number: u32) -> Option<SimEvent> {
-        let (_, act) = &self.plan.acts[number as usize];
+    fn planned_event(&mut self, act_index: u32) -> Option<SimEvent> {
+        let (_, act) = &self.plan.acts[act_index as usize];
         match act {
             Act::Ask { node, requests } => {
-                let act = number as usize;
+                let act = act_index as usize;
                 let tokens = (0..).map(|index| token(act, index));
                 let requests = tokens.zip(requests.iter().cloned()).collect();
-                self.unless_paused(Happening::Requests { node: *node, requests })
+                self.pass_or_queue(Happening::Requests { node: *node, requests })
             }
             // A paused node cannot take an operator's command, so the command is dropped.
             Act::Retire { node, .. } | Act::Rebuild(node) | Act::Leave(node) | Act::Go(node)
-                if self.nodes[*node].paused =>
+                if self.nodes[*node].is_paused =>
             {
                 None
             }
@@ -612,14 +612,14 @@ impl World {
     /// the time that the node wants is scheduled instead.
     fn wake_event(&mut self, node: usize) -> Option<SimEvent> {
         let now = self.now;
-        let state = &mut self.nodes[node];
-        if state.earliest_scheduled_wake.is_some_and(|at| at <= now) {
-            state.earliest_scheduled_wake = None;
+        let machine = &mut self.nodes[node];
+        if machine.earliest_scheduled_wake.is_some_and(|at| at <= now) {
+            machine.earliest_scheduled_wake = None;
         }
-        match state.wake_at {
+        match machine.wake_at {
             Some(at) if at <= now => {
-                state.wake_at = None;
-                self.unless_paused(Happening::Wake { node })
+                machine.wake_at = None;
+                self.pass_or_queue(Happening::Wake { node })
             }
             wake => {
                 self.set_wake(node, wake);
@@ -629,20 +629,20 @@ impl World {
     }
 
     /// Returns the event if its node can handle it now. Queues it at a paused node, and drops it at a stopped one.
-    fn unless_paused(&mut self, event: impl Into<SimEvent>) -> Option<SimEvent> {
+    fn pass_or_queue(&mut self, event: impl Into<SimEvent>) -> Option<SimEvent> {
         let event = event.into();
         let Some(node) = event.node() else { return Some(event) };
-        let state = &mut self.nodes[node];
-        if state.paused {
-            state.queued_events.push_back(event);
+        let machine = &mut self.nodes[node];
+        if machine.is_paused {
+            machine.queued_events.push_back(event);
             return None;
         }
-        state.is_up().then_some(event)
+        machine.is_up().then_some(event)
     }
 
     /// Executes a fault, a repair or an operator's command.
-    fn act(&mut self, act: Act) {
-        match act {
+    fn act(&mut self, perform_act: Act) {
+        match perform_act {
             // Clients' requests arrive as `Happening::Requests` instead.
             Act::Ask { .. } => {}
             Act::Cut { from, to, one_way } => {
@@ -661,10 +661,10 @@ impl World {
                 self.reevaluate_all_links();
             }
             Act::Pause(node) => {
-                let state = &mut self.nodes[node];
-                state.paused = state.is_up();
-                if state.paused && self.setup.stops_clocks(node, state.clock_lag) {
-                    state.clocks_stopped_at.get_or_insert(self.now);
+                let machine = &mut self.nodes[node];
+                machine.is_paused = machine.is_up();
+                if machine.is_paused && self.setup.stops_clocks(node, machine.clock_lag) {
+                    machine.clocks_stopped_at.get_or_insert(self.now);
                 }
                 self.reevaluate_links_of(node);
             }
@@ -714,14 +714,14 @@ impl World {
 
     /// Starts a node's process. The caller must connect it to its peers.
     pub(super) fn start(&mut self, node: usize) {
-        let state = &mut self.nodes[node];
-        state.start_count += 1;
-        state.last_incarnation += 1;
+        let machine = &mut self.nodes[node];
+        machine.start_count += 1;
+        machine.last_incarnation += 1;
         #[cfg(test)]
         if self.setup.reuses_origins {
-            state.last_incarnation = 1;
+            machine.last_incarnation = 1;
         }
-        state.host = Some(Host::new(node, state.last_incarnation, self.network.rng().u64(..)));
+        machine.host = Some(Host::new(node, machine.last_incarnation, self.network.rng().u64(..)));
         self.with_host(node, |host| host.start());
     }
 
@@ -740,8 +740,8 @@ impl World {
     }
 
     /// Kills a machine for good, with its disk.
-    pub(super) fn remove(&mut self, node: usize) {
-        self.stop(node);
+    pub(super) fn destroy(&mut self, node: usize) {
+        self.drop_process(node);
         (self.nodes[node].disk, self.nodes[node].is_gone) = (Disk::default(), true);
     }
 
@@ -749,21 +749,21 @@ impl World {
         if self.nodes[node].is_up() {
             self.nodes[node].disk.crash(self.network.rng());
         }
-        self.stop(node);
+        self.drop_process(node);
     }
 
     /// Discards a node's in-memory state and closes its connections. Its peers notice only after `Plan::detection`, or
     /// when it has restarted and connects again.
-    fn stop(&mut self, node: usize) {
-        let state = &mut self.nodes[node];
-        let Some(host) = state.host.take() else { return };
-        state.last_incarnation =
-            state.last_incarnation.max(host.home().map_or(0, |it| it.config().incarnation));
-        state.unpause(self.now);
-        state.queued_events.clear();
-        state.queued_frames.clear();
-        state.wake_at = None;
-        state.connections.fill(0);
+    fn drop_process(&mut self, node: usize) {
+        let machine = &mut self.nodes[node];
+        let Some(host) = machine.host.take() else { return };
+        machine.last_incarnation =
+            machine.last_incarnation.max(host.home().map_or(0, |it| it.config().incarnation));
+        machine.unpause(self.now);
+        machine.queued_events.clear();
+        machine.queued_frames.clear();
+        machine.wake_at = None;
+        machine.believed_connections.fill(0);
         for peer in 0..self.nodes.len() {
             if peer != node && self.network.is_connected(node, peer) {
                 self.network.disconnect(node, peer);
@@ -775,7 +775,7 @@ impl World {
     /// Shuts a node down gracefully: it syncs, and sends the replies and messages that waited for that sync.
     fn shut_down(&mut self, node: usize) {
         self.with_host(node, |host| host.shut_down());
-        self.stop(node);
+        self.drop_process(node);
     }
 
     /// Makes a peer push a delayed write with the Lamport counter `counter` to `node`. The write is made up: it is the
@@ -807,6 +807,6 @@ pub(super) fn keeps_backlog(shard: &Shard) -> bool {
 }
 
 /// Returns the index of the node with this id.
-pub(super) fn number_of(id: NodeId) -> usize {
+pub(super) fn index_of(id: NodeId) -> usize {
     usize::try_from((id.0 >> ID_SHIFT) - 1).expect("a simulated node's id holds its index")
 }

@@ -24,7 +24,7 @@ use super::frame::{
 };
 
 /// The maximum size of a backup's metadata.
-const ABOUT_BYTES_MAX: usize = 64 * 1024;
+const METADATA_BYTES_MAX: usize = 64 * 1024;
 
 /// The length of the footer's payload: three numbers of 8 bytes.
 const FOOTER_BYTES: usize = 24;
@@ -104,10 +104,10 @@ impl BackupWriter {
     /// # Panics
     /// If `about` is longer than 64 KiB.
     pub fn begin(id: [u8; 16], about: &[u8]) -> (Self, Vec<u8>) {
-        assert!(about.len() <= ABOUT_BYTES_MAX, "a description of {} bytes", about.len());
+        assert!(about.len() <= METADATA_BYTES_MAX, "a description of {} bytes", about.len());
         let header = FileHeader {
             kind: FileKind::Backup,
-            directory: id,
+            directory_id: id,
             number: 0,
             after_gap: false,
             length: 0,
@@ -116,7 +116,7 @@ impl BackupWriter {
         let bytes_before = bytes.len() as u64;
         let summary = BackupSummary { bytes: bytes_before, ..BackupSummary::default() };
         let mut writer = Self { salt: header.salt(), summary };
-        bytes.extend(writer.encode_frame(Kind::About, about));
+        bytes.extend(writer.encode_frame(Kind::Metadata, about));
         (writer, bytes)
     }
 
@@ -141,8 +141,9 @@ impl BackupWriter {
     /// Encodes the next frame, and counts its bytes.
     fn encode_frame(&mut self, kind: Kind, payload: &[u8]) -> Vec<u8> {
         // Only a segment's frames record a synced offset.
-        let synced = 0;
-        let frame = frame::encode_frame(kind, payload, self.salt, self.summary.bytes, synced);
+        let synced_offset = 0;
+        let frame =
+            frame::encode_frame(kind, payload, self.salt, self.summary.bytes, synced_offset);
         self.summary.bytes += frame.len() as u64;
         frame
     }
@@ -157,7 +158,7 @@ pub struct BackupReader {
     offset: u64,
     /// Ties the frames' checksums to this backup's id. `None` until the header has been read.
     salt: Option<Salt>,
-    has_about: bool,
+    has_metadata: bool,
     /// Only its `pieces` is counted, to check the footer.
     totals_so_far: BackupSummary,
     has_footer: bool,
@@ -205,7 +206,7 @@ impl BackupReader {
         let header = frame::header_at(&self.buffer, salt, self.offset)
             .ok_or_else(|| damaged("no valid chunk begins here"))?;
         let length_max = match header.kind {
-            Kind::About => ABOUT_BYTES_MAX,
+            Kind::Metadata => METADATA_BYTES_MAX,
             Kind::Footer => FOOTER_BYTES,
             _ => PAYLOAD_BYTES_MAX,
         };
@@ -276,9 +277,9 @@ impl BackupReader {
         payload: Vec<u8>,
     ) -> Result<BackupPart, BackupError> {
         let damaged = |what| BackupError::Damaged { offset: self.offset, what };
-        match (header.kind, self.has_about) {
-            (Kind::About, false) => {
-                self.has_about = true;
+        match (header.kind, self.has_metadata) {
+            (Kind::Metadata, false) => {
+                self.has_metadata = true;
                 Ok(BackupPart::About(payload))
             }
             (Kind::Data, true) => {

@@ -103,7 +103,7 @@ fn read(directory: &Directory, salvage: bool) -> (Records, Result<Recovery, Stor
         Ok(())
     };
     let plan = recovery::read(directory, salvage, &mut visit, &mut |_| {});
-    (records, plan.map(|plan| plan.recovery))
+    (records, plan.map(|plan| plan.report))
 }
 
 fn is_segment(path: &Path) -> bool {
@@ -120,7 +120,7 @@ fn record_at(sample: &Sample, path: &Path, byte: usize) -> u64 {
     }
     let mut offset = FILE_HEADER_BYTES;
     while offset < file.len() {
-        let next = offset + frame::pushed_bytes(&file[offset..]);
+        let next = offset + frame::first_frame_bytes(&file[offset..]);
         // A frame header that starts with four zeros is the unused rest of the segment.
         if byte < next || file[offset..].iter().take(4).all(|it| *it == 0) {
             break;
@@ -140,7 +140,7 @@ fn last_record(sample: &Sample) -> (PathBuf, usize) {
             if file[offset + 3] >> 4 == Kind::Data as u8 {
                 last = Some((path.clone(), offset));
             }
-            offset += frame::pushed_bytes(&file[offset..]);
+            offset += frame::first_frame_bytes(&file[offset..]);
         }
     }
     last.expect("a sample has records")
@@ -385,8 +385,8 @@ fn any_subset_of_unsynced_sectors_may_be_lost() {
         }
         let (found, scan) = scan_records(&file, &segment);
         assert!(records.starts_with(&found) && found.len() >= synced.len(), "{subset:b}");
-        // `Open` means that the records end cleanly, and `Torn` that an unsynced write is incomplete.
-        assert!(matches!(scan.ending, Ending::Open | Ending::Torn), "{subset:b} {scan:?}");
+        // `Unmarked` means that the records end cleanly, and `Torn` that an unsynced write is incomplete.
+        assert!(matches!(scan.ending, Ending::Unmarked | Ending::Torn), "{subset:b} {scan:?}");
         torn += usize::from(scan.ending == Ending::Torn);
     }
     assert!(torn > 10, "{torn}");
@@ -416,8 +416,8 @@ fn frames_inside_a_record_vouch_for_nothing() {
         segment.write(&mut encode_frames(&[record(number)])).unwrap();
         segment.sync().unwrap();
     }
-    let copy = fs::read(&segment.path).unwrap()[..segment.used()].to_vec();
-    let last_offset = segment.used();
+    let copy = fs::read(&segment.path).unwrap()[..segment.write_offset()].to_vec();
+    let last_offset = segment.write_offset();
     segment.write(&mut encode_frames(&[copy])).unwrap();
     let mut file = fs::read(&segment.path).unwrap();
     file[last_offset + FRAME_HEADER_BYTES] ^= 1;
@@ -438,7 +438,7 @@ proptest! {
         let mut records = 0;
         let scan = scan(&bytes, salt, |_, _| { records += 1; Ok::<(), ()>(()) }).unwrap();
         prop_assert_eq!(records, 0);
-        prop_assert!(matches!(scan.ending, Ending::Open | Ending::Torn));
+        prop_assert!(matches!(scan.ending, Ending::Unmarked | Ending::Torn));
     }
 }
 

@@ -48,9 +48,9 @@ const JOURNAL_BLOB: &str = "journal";
 /// The prefix of the numbered folders into which damaged files are moved.
 const DAMAGED_PREFIX: &str = "damaged-";
 /// The suffix of a file that is still being written, and is useless after a crash.
-pub(super) const NEW_SUFFIX: &str = ".new";
+pub(super) const TEMPORARY_SUFFIX: &str = ".new";
 /// How much of the lock file is read: more than any process id takes.
-const HOLDER_BYTES_MAX: u64 = 32;
+const LOCK_FILE_BYTES_MAX: u64 = 32;
 /// How much of the `format` file is read: far more than it takes.
 const FORMAT_BYTES_MAX: u64 = 4096;
 /// The length of a blob's checksum.
@@ -69,7 +69,7 @@ struct Inner {
     id: [u8; 16],
     /// Holds the lock as long as it is open.
     lock: File,
-    journal_open: AtomicBool,
+    is_journal_open: AtomicBool,
     reserve: Reserve,
 }
 
@@ -85,16 +85,16 @@ impl Directory {
         check_is_new(path)?;
         let lock = lock(path)?;
         let is_new = check_is_new(path)?;
-        remove_unfinished(path)?;
+        remove_temporary_files(path)?;
         let id = if is_new { initialize(path)? } else { read_format(path)? };
-        Ok(Self::locked(path, id, lock))
+        Ok(Self::from_locked(path, id, lock))
     }
 
     /// Wraps a directory that is already validated and locked.
-    pub(super) fn locked(path: &Path, id: [u8; 16], lock: File) -> Self {
-        let (path, journal_open) = (path.to_owned(), AtomicBool::new(false));
+    pub(super) fn from_locked(path: &Path, id: [u8; 16], lock: File) -> Self {
+        let (path, is_journal_open) = (path.to_owned(), AtomicBool::new(false));
         let reserve = Reserve::default();
-        Self { inner: Arc::new(Inner { path, id, lock, journal_open, reserve }) }
+        Self { inner: Arc::new(Inner { path, id, lock, is_journal_open, reserve }) }
     }
 
     /// Returns the directory's path.
@@ -113,14 +113,14 @@ impl Directory {
     }
 
     /// Returns the space reservation for the next snapshot.
-    pub(super) fn reserved(&self) -> &Reserve {
+    pub(super) fn snapshot_reserve(&self) -> &Reserve {
         &self.inner.reserve
     }
 
     /// Whether the journal could grow by `bytes` and still leave space for the next snapshot.
     pub fn has_room(&self, bytes: u64) -> bool {
         Space::of(self.path())
-            .is_none_or(|space| self.reserved().admits(space, Purpose::Records, bytes))
+            .is_none_or(|space| self.snapshot_reserve().may_grow_by(space, Purpose::Records, bytes))
     }
 
     /// Reads a blob. Returns `None` if it was never written.
@@ -200,21 +200,21 @@ impl Directory {
     }
 
     /// Takes exclusive use of this directory's journal.
-    pub(super) fn claim_journal(&self) -> Result<JournalClaim, StorageError> {
-        if self.inner.journal_open.swap(true, Ordering::AcqRel) {
+    pub(super) fn lease_journal(&self) -> Result<JournalLease, StorageError> {
+        if self.inner.is_journal_open.swap(true, Ordering::AcqRel) {
             return Err(StorageError::JournalOpen { path: self.inner.path.clone() });
         }
-        Ok(JournalClaim(self.clone()))
+        Ok(JournalLease(self.clone()))
     }
 }
 
 /// Exclusive use of a directory's journal, released on drop.
 #[derive(Debug)]
-pub(super) struct JournalClaim(Directory);
+pub(super) struct JournalLease(Directory);
 
-impl Drop for JournalClaim {
+impl Drop for JournalLease {
     fn drop(&mut self) {
-        self.0.inner.journal_open.store(false, Ordering::Release);
+        self.0.inner.is_journal_open.store(false, Ordering::Release);
     }
 }
 
@@ -265,12 +265,14 @@ pub(super) fn check_is_new(path: &Path) -> Result<bool, StorageError> {
         return Ok(false);
     }
     let journal_blob = format!("{JOURNAL_BLOB}{BLOB_SUFFIX}");
-    let mut harmless = vec![LOCK_FILE.to_owned()];
-    harmless.extend([FORMAT_FILE, &journal_blob].map(|name| format!("{name}{NEW_SUFFIX}")));
+    let mut first_start_files = vec![LOCK_FILE.to_owned()];
+    first_start_files
+        .extend([FORMAT_FILE, &journal_blob].map(|name| format!("{name}{TEMPORARY_SUFFIX}")));
     if matches!(read_required_segment(path), Ok(Some(0))) {
-        harmless.push(journal_blob);
+        first_start_files.push(journal_blob);
     }
-    let others: Vec<String> = names.into_iter().filter(|name| !harmless.contains(name)).collect();
+    let others: Vec<String> =
+        names.into_iter().filter(|name| !first_start_files.contains(name)).collect();
     if others.iter().any(|name| is_data_file(name)) {
         return Err(StorageError::Incomplete { path: path.join(FORMAT_FILE) });
     }
@@ -282,7 +284,7 @@ pub(super) fn check_is_new(path: &Path) -> Result<bool, StorageError> {
 
 /// Whether this is the name of a blob, segment, snapshot or other data file of this program, complete or temporary.
 fn is_data_file(name: &str) -> bool {
-    let name = name.strip_suffix(NEW_SUFFIX).unwrap_or(name);
+    let name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
     name.ends_with(BLOB_SUFFIX)
         || ["segment-", "snapshot-", DAMAGED_PREFIX, JOINED_PREFIX]
             .iter()
@@ -291,7 +293,7 @@ fn is_data_file(name: &str) -> bool {
 
 /// Whether a data directory may contain a file of this name.
 pub(super) fn is_known_file(name: &str) -> bool {
-    let is_format_file = name.strip_suffix(NEW_SUFFIX).unwrap_or(name) == FORMAT_FILE;
+    let is_format_file = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == FORMAT_FILE;
     is_format_file || name == LOCK_FILE || is_data_file(name)
 }
 
@@ -370,7 +372,7 @@ pub(super) fn lock(path: &Path) -> Result<File, StorageError> {
 
 /// Reads the process id from a lock file. That fails on Windows, where a locked file cannot be read.
 fn read_holder_pid(lock: File) -> Option<u32> {
-    io::read_to_string(lock.take(HOLDER_BYTES_MAX)).ok()?.trim().parse().ok()
+    io::read_to_string(lock.take(LOCK_FILE_BYTES_MAX)).ok()?.trim().parse().ok()
 }
 
 /// Returns `Some` if a node has the directory open. The inner value is its process id, if that is known.
@@ -380,10 +382,10 @@ pub(crate) fn lock_holder(path: &Path) -> Option<Option<u32>> {
 }
 
 /// Removes the temporary files that an earlier process has left.
-pub(super) fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
+pub(super) fn remove_temporary_files(path: &Path) -> Result<(), StorageError> {
     for name in file_names(path)? {
-        let unfinished = name.strip_suffix(NEW_SUFFIX);
-        if unfinished.is_some_and(|name| name == FORMAT_FILE || is_data_file(name)) {
+        let final_name = name.strip_suffix(TEMPORARY_SUFFIX);
+        if final_name.is_some_and(|name| name == FORMAT_FILE || is_data_file(name)) {
             let path = path.join(name);
             fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))?;
         }
@@ -500,9 +502,10 @@ fn write_blob(
 
 /// Moves files of a directory into a new folder `damaged-<n>` in it. Returns the folder.
 pub(super) fn set_aside(directory: &Path, names: &[&str]) -> Result<PathBuf, StorageError> {
-    let taken = file_names(directory)?;
-    let free = (1..).find(|number| !taken.contains(&format!("{DAMAGED_PREFIX}{number}")));
-    let folder = directory.join(format!("{DAMAGED_PREFIX}{}", free.unwrap_or_default()));
+    let existing_names = file_names(directory)?;
+    let free_number =
+        (1..).find(|number| !existing_names.contains(&format!("{DAMAGED_PREFIX}{number}")));
+    let folder = directory.join(format!("{DAMAGED_PREFIX}{}", free_number.unwrap_or_default()));
     fs::create_dir(&folder).map_err(|source| StorageError::io("create", &folder, source))?;
     for name in names {
         let path = directory.join(name);
@@ -516,7 +519,7 @@ pub(super) fn set_aside(directory: &Path, names: &[&str]) -> Result<PathBuf, Sto
 
 /// Writes a file atomically: under a temporary name, followed by a sync and a rename.
 fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
-    let temporary = with_new_suffix(path);
+    let temporary = temporary_path(path);
     let result = create_private(&temporary).and_then(|mut file| {
         let written = file.write_all(bytes).and_then(|()| system::sync_all(&file));
         written.map_err(|source| StorageError::io("write", &temporary, source))
@@ -533,9 +536,9 @@ fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
 }
 
 /// Returns the temporary name that a file has until it is complete.
-pub(super) fn with_new_suffix(path: &Path) -> PathBuf {
+pub(super) fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(NEW_SUFFIX);
+    name.push(TEMPORARY_SUFFIX);
     name.into()
 }
 

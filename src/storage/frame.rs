@@ -51,7 +51,7 @@ pub(super) enum Kind {
     /// Ends a snapshot or a backup, with its totals.
     Footer = 4,
     /// A backup's metadata.
-    About = 5,
+    Metadata = 5,
 }
 
 impl Kind {
@@ -61,7 +61,7 @@ impl Kind {
             2 => Self::Rotated,
             3 => Self::Closed,
             4 => Self::Footer,
-            5 => Self::About,
+            5 => Self::Metadata,
             _ => return None,
         })
     }
@@ -74,7 +74,7 @@ pub(super) struct FrameHeader {
     pub(super) length: usize,
     pub(super) payload_crc: u32,
     /// The offset up to which the file was synced when this frame was written.
-    pub(super) synced: u32,
+    pub(super) synced_offset: u32,
 }
 
 /// The initial value of the header checksums of a file's frames, derived from the file's identity.
@@ -82,8 +82,8 @@ pub(super) struct FrameHeader {
 pub(super) struct Salt(u32);
 
 impl Salt {
-    pub(super) fn new(file: FileKind, directory: [u8; 16], number: u64) -> Self {
-        let crc = crc32c_append(crc32c(file.magic()), &directory);
+    pub(super) fn new(file: FileKind, directory_id: [u8; 16], number: u64) -> Self {
+        let crc = crc32c_append(crc32c(file.magic()), &directory_id);
         Self(crc32c_append(crc, &number.to_le_bytes()))
     }
 
@@ -98,9 +98,9 @@ impl Salt {
 }
 
 /// Encodes the fields of a frame header that precede its checksum.
-fn encode_fields(kind: Kind, length: u32, payload_crc: u32, synced: u32) -> [u8; 12] {
+fn encode_fields(kind: Kind, length: u32, payload_crc: u32, synced_offset: u32) -> [u8; 12] {
     let mut fields = [0; 12];
-    let words = [(kind as u32) << LENGTH_BITS | length, payload_crc, synced];
+    let words = [(kind as u32) << LENGTH_BITS | length, payload_crc, synced_offset];
     for (target, word) in fields.chunks_exact_mut(4).zip(words) {
         target.copy_from_slice(&word.to_le_bytes());
     }
@@ -133,16 +133,16 @@ pub(super) fn frame_in_place(mut payload: Vec<u8>, kind: Kind, payload_crc: u32)
 }
 
 /// The length, header included, of the frame that [`push`] left at the start of a buffer.
-pub(super) fn pushed_bytes(buffer: &[u8]) -> usize {
+pub(super) fn first_frame_bytes(buffer: &[u8]) -> usize {
     let word = buffer.first_chunk().map_or(0, |word| u32::from_le_bytes(*word));
     FRAME_HEADER_BYTES + (word & LENGTH_MASK) as usize
 }
 
-/// Completes a frame's header for its offset in a file: fills in the `synced` offset and the header's checksum.
-pub(super) fn finish_header(frame: &mut [u8], salt: Salt, offset: u64, synced: u32) {
+/// Completes a frame's header for its offset in a file: fills in the `synced_offset` offset and the header's checksum.
+pub(super) fn finish_header(frame: &mut [u8], salt: Salt, offset: u64, synced_offset: u32) {
     let (header, _) = frame.split_first_chunk_mut::<16>().expect("push has made a whole header");
     let (fields, crc) = header.split_first_chunk_mut::<12>().expect("12 of 16 bytes");
-    fields[8..].copy_from_slice(&synced.to_le_bytes());
+    fields[8..].copy_from_slice(&synced_offset.to_le_bytes());
     crc.copy_from_slice(&salt.header_crc(offset, *fields).to_le_bytes());
 }
 
@@ -152,11 +152,11 @@ pub(super) fn encode_frame(
     payload: &[u8],
     salt: Salt,
     offset: u64,
-    synced: u32,
+    synced_offset: u32,
 ) -> Vec<u8> {
     let mut frame = Vec::new();
     push(&mut frame, kind, payload, crc32c(payload));
-    finish_header(&mut frame, salt, offset, synced);
+    finish_header(&mut frame, salt, offset, synced_offset);
     frame
 }
 
@@ -167,15 +167,15 @@ pub(super) fn header_at(bytes: &[u8], salt: Salt, offset: u64) -> Option<FrameHe
     let word_at = |index: usize| {
         fields.get(index..index + 4)?.first_chunk().map(|word| u32::from_le_bytes(*word))
     };
-    let (kind_and_length, payload_crc, synced) = (word_at(0)?, word_at(4)?, word_at(8)?);
+    let (kind_and_length, payload_crc, synced_offset) = (word_at(0)?, word_at(4)?, word_at(8)?);
     // These cheap checks reject most non-headers, so they come before the checksum.
     let kind = Kind::from_number(kind_and_length >> LENGTH_BITS)?;
     let length = (kind_and_length & LENGTH_MASK) as usize;
-    if length > PAYLOAD_BYTES_MAX || u64::from(synced) > offset {
+    if length > PAYLOAD_BYTES_MAX || u64::from(synced_offset) > offset {
         return None;
     }
     let is_valid = *crc == salt.header_crc(offset, *fields).to_le_bytes();
-    is_valid.then_some(FrameHeader { kind, length, payload_crc, synced })
+    is_valid.then_some(FrameHeader { kind, length, payload_crc, synced_offset })
 }
 
 /// The result of reading at one offset of a file in memory.
@@ -244,7 +244,7 @@ impl FileKind {
 pub(super) struct FileHeader {
     pub(super) kind: FileKind,
     /// The id of the data directory, or a backup's random id.
-    pub(super) directory: [u8; 16],
+    pub(super) directory_id: [u8; 16],
     pub(super) number: u64,
     /// Whether records were discarded just before this segment. Recovery then ignores this segment and all later ones,
     /// until a snapshot has made up for the missing records.
@@ -259,7 +259,7 @@ pub(super) enum BadHeader {
     Damaged,
     Newer(u32),
     /// The file belongs to another directory, or has another number.
-    Mixed,
+    WrongFile,
 }
 
 /// The bit of `after_gap` in the file header's flags.
@@ -267,7 +267,7 @@ const AFTER_GAP: u32 = 1;
 
 impl FileHeader {
     pub(super) fn salt(&self) -> Salt {
-        Salt::new(self.kind, self.directory, self.number)
+        Salt::new(self.kind, self.directory_id, self.number)
     }
 
     pub(super) fn encode(&self) -> [u8; FILE_HEADER_BYTES] {
@@ -277,7 +277,7 @@ impl FileHeader {
         bytes.extend(FILE_VERSION.to_le_bytes());
         bytes.extend(flags.to_le_bytes());
         bytes.extend(self.number.to_le_bytes());
-        bytes.extend(self.directory);
+        bytes.extend(self.directory_id);
         bytes.extend(self.length.to_le_bytes());
         bytes.resize(FILE_HEADER_BYTES - 4, 0);
         bytes.extend(crc32c(&bytes).to_le_bytes());
@@ -288,14 +288,14 @@ impl FileHeader {
     pub(super) fn decode(
         file: &[u8],
         kind: FileKind,
-        directory: [u8; 16],
+        directory_id: [u8; 16],
         number: u64,
     ) -> Result<Self, BadHeader> {
         let header = Self::decode_any(file, kind)?;
-        if (header.number, header.directory) == (number, directory) {
+        if (header.number, header.directory_id) == (number, directory_id) {
             Ok(header)
         } else {
-            Err(BadHeader::Mixed)
+            Err(BadHeader::WrongFile)
         }
     }
 
@@ -314,8 +314,8 @@ impl FileHeader {
             return Err(BadHeader::Newer(version));
         }
         let number = fields.get_u64_le();
-        let directory = fields.get_u128_le().to_le_bytes();
+        let directory_id = fields.get_u128_le().to_le_bytes();
         let length = fields.get_u64_le();
-        Ok(Self { kind, directory, number, after_gap: flags & AFTER_GAP != 0, length })
+        Ok(Self { kind, directory_id, number, after_gap: flags & AFTER_GAP != 0, length })
     }
 }

@@ -129,7 +129,7 @@ pub enum State {
 }
 
 impl State {
-    fn stopped(&self) -> Option<Stopped> {
+    fn stop_reason(&self) -> Option<Stopped> {
         match self {
             Self::Open | Self::CatchingUp => None,
             Self::Full { reason } => Some(Stopped::Full { reason: reason.clone() }),
@@ -144,7 +144,7 @@ impl State {
 pub struct Journal {
     pub(super) shared: Arc<Shared>,
     /// Closes the journal when the last owning handle is dropped. It is `None` in a handle from `unguarded`.
-    guard: Option<Arc<Guard>>,
+    closer: Option<Arc<Closer>>,
 }
 
 /// The state that the handles share with the syncing thread.
@@ -152,18 +152,18 @@ pub(super) struct Shared {
     pub(super) directory: Directory,
     pub(super) queue: Mutex<Queue>,
     /// Wakes the syncing thread.
-    pub(super) work: Condvar,
+    pub(super) work_arrived: Condvar,
     /// Notified when positions or the state have changed.
-    pub(super) changed: Event,
+    pub(super) progress_changed: Event,
     /// Notified when the state may have changed, which is far rarer than a sync.
     pub(super) state_changed: Event,
     /// Notified when the journal rotates to a new segment, and when it closes.
     pub(super) segment_begun: Event,
     /// The position up to which records are durable.
-    pub(super) durable: AtomicU64,
+    pub(super) durable_position: AtomicU64,
     /// The position up to which the written records are synced to disk. After a gap it runs ahead of `durable`, because
     /// recovery could not use those records yet.
-    pub(super) synced: AtomicU64,
+    pub(super) synced_position: AtomicU64,
     pub(super) counters: Counters,
 }
 
@@ -172,17 +172,17 @@ pub(super) struct Queue {
     /// The pending frames, as [`frame::push`] encodes them.
     pub(super) chunks: Vec<Vec<u8>>,
     /// The bytes that wait to be written, including those of the batch that the syncing thread has taken.
-    pub(super) bytes: usize,
+    pub(super) pending_bytes: usize,
     /// How many records were appended.
-    pub(super) appended: u64,
+    pub(super) appended_count: u64,
     /// An empty buffer, to be reused for the next shared chunk.
-    pub(super) spare: Vec<u8>,
-    pub(super) waiting: Waiting,
+    pub(super) spare_chunk: Vec<u8>,
+    pub(super) sleep: WriterSleep,
     pub(super) state: State,
     /// How often the journal has gone from writing records to discarding them.
     pub(super) gap_count: u64,
     /// Whether a caller has requested a sync ahead of the interval.
-    pub(super) sync_now: bool,
+    pub(super) must_sync: bool,
     pub(super) must_close: bool,
     /// Whether a snapshot has requested a new segment.
     pub(super) must_rotate: bool,
@@ -190,29 +190,29 @@ pub(super) struct Queue {
     pub(super) rotation_result: Option<Result<(u64, u64), Stopped>>,
     /// Set when a snapshot is complete, to the gap count at its start. The syncing thread clears it.
     pub(super) snapshot_done_at_gap_count: Option<u64>,
-    snapshot_running: bool,
+    is_snapshot_running: bool,
     /// Whether the journal was opened by a salvage, and no snapshot has replaced the damaged files yet.
-    pub(super) salvaged: bool,
+    pub(super) has_damaged_files: bool,
 }
 
 /// Whether the syncing thread sleeps, which decides whether an append must wake it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Waiting {
+pub(super) enum WriterSleep {
     /// It is running, and checks the queue before it sleeps.
-    No,
+    Awake,
     /// It sleeps until any record arrives.
-    ForRecord,
+    UntilRecord,
     /// It sleeps until `WRITE_BATCH_BYTES` are pending, or a short timeout.
-    ForBatch,
+    UntilBatch,
 }
 
 /// Stops and joins the syncing thread when it is dropped.
-struct Guard {
+struct Closer {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl Guard {
+impl Closer {
     fn close(&self) {
         self.shared.request(|queue| queue.must_close = true);
         let thread = self.thread.lock().take();
@@ -224,7 +224,7 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for Closer {
     fn drop(&mut self) {
         self.close();
     }
@@ -233,7 +233,7 @@ impl Drop for Guard {
 impl Shared {
     /// Notifies all waiters that the state may have changed.
     pub(super) fn notify_state(&self) {
-        self.changed.notify(usize::MAX);
+        self.progress_changed.notify(usize::MAX);
         self.state_changed.notify(usize::MAX);
     }
 
@@ -241,9 +241,9 @@ impl Shared {
     fn request<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
         let answer = change(&mut queue);
-        queue.waiting = Waiting::No;
+        queue.sleep = WriterSleep::Awake;
         drop(queue);
-        self.work.notify_one();
+        self.work_arrived.notify_one();
         answer
     }
 }
@@ -263,7 +263,7 @@ impl Journal {
         visit: &mut dyn FnMut(RecoveredFrame<'_>) -> Result<(), Rejected>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(Self, Recovery), StorageError> {
-        let claim = directory.claim_journal()?;
+        let lease = directory.lease_journal()?;
         let mut plan = recovery::read(directory, options.salvage, visit, progress)?;
         if !options.salvage {
             plan.apply(directory)?;
@@ -271,20 +271,20 @@ impl Journal {
         let shared = Arc::new(Shared {
             directory: directory.clone(),
             queue: Mutex::new(Queue::new(options.salvage)),
-            work: Condvar::default(),
-            changed: Event::new(),
+            work_arrived: Condvar::default(),
+            progress_changed: Event::new(),
             state_changed: Event::new(),
             segment_begun: Event::new(),
-            durable: AtomicU64::new(0),
-            synced: AtomicU64::new(0),
+            durable_position: AtomicU64::new(0),
+            synced_position: AtomicU64::new(0),
             counters: Counters::new(
-                std::mem::take(&mut plan.segments),
-                std::mem::take(&mut plan.snapshots),
+                std::mem::take(&mut plan.segment_lengths),
+                std::mem::take(&mut plan.snapshot_lengths),
             ),
         });
-        let thread = writer::start(Arc::clone(&shared), options, plan.next_segment, claim)?;
-        let guard = Guard { shared: Arc::clone(&shared), thread: Mutex::new(Some(thread)) };
-        Ok((Self { shared, guard: Some(Arc::new(guard)) }, plan.recovery))
+        let thread = writer::start(Arc::clone(&shared), options, plan.next_segment, lease)?;
+        let closer = Closer { shared: Arc::clone(&shared), thread: Mutex::new(Some(thread)) };
+        Ok((Self { shared, closer: Some(Arc::new(closer)) }, plan.report))
     }
 
     /// Appends a record and returns its position. Never waits for the disk.
@@ -323,29 +323,32 @@ impl Journal {
             Cow::Borrowed(record) => (record, None),
         };
         let mut queue = self.shared.queue.lock();
-        queue.appended += 1;
-        let position = Position(queue.appended);
-        if queue.state.stopped().is_some() {
+        queue.appended_count += 1;
+        let position = Position(queue.appended_count);
+        if queue.state.stop_reason().is_some() {
             self.shared.counters.record_discard(1);
             return position;
         }
-        queue.bytes += FRAME_HEADER_BYTES + bytes;
-        self.shared.directory.reserved().count_appended((FRAME_HEADER_BYTES + bytes) as u64);
+        queue.pending_bytes += FRAME_HEADER_BYTES + bytes;
+        self.shared
+            .directory
+            .snapshot_reserve()
+            .count_appended((FRAME_HEADER_BYTES + bytes) as u64);
         match own_chunk {
             Some(chunk) => queue.chunks.push(chunk),
             None => frame::push(queue.shared_chunk(), Kind::Data, short_record, crc),
         }
-        queue.sync_now |= sync_now;
-        let wake = match queue.waiting {
-            Waiting::No => false,
-            Waiting::ForRecord => true,
-            Waiting::ForBatch if sync_now => true,
-            Waiting::ForBatch => queue.bytes >= WRITE_BATCH_BYTES,
+        queue.must_sync |= sync_now;
+        let must_wake = match queue.sleep {
+            WriterSleep::Awake => false,
+            WriterSleep::UntilRecord => true,
+            WriterSleep::UntilBatch if sync_now => true,
+            WriterSleep::UntilBatch => queue.pending_bytes >= WRITE_BATCH_BYTES,
         };
-        if wake {
-            queue.waiting = Waiting::No;
+        if must_wake {
+            queue.sleep = WriterSleep::Awake;
             drop(queue);
-            self.shared.work.notify_one();
+            self.shared.work_arrived.notify_one();
         }
         position
     }
@@ -370,12 +373,12 @@ impl Journal {
 
     /// Returns the position of the last appended record.
     pub fn appended(&self) -> Position {
-        Position(self.shared.queue.lock().appended)
+        Position(self.shared.queue.lock().appended_count)
     }
 
     /// Returns the position up to which records are durable.
     pub fn durable(&self) -> Position {
-        Position(self.shared.durable.load(Ordering::Acquire))
+        Position(self.shared.durable_position.load(Ordering::Acquire))
     }
 
     /// Waits until a record is durable.
@@ -384,7 +387,7 @@ impl Journal {
     /// When the journal is or becomes full, failed or closed before that.
     pub async fn synced(&self, position: Position) -> Result<(), Stopped> {
         loop {
-            let changed = self.shared.changed.listen();
+            let changed = self.shared.progress_changed.listen();
             if let Some(result) = self.is_synced(position) {
                 return result;
             }
@@ -399,12 +402,12 @@ impl Journal {
         }
         let queue = self.shared.queue.lock();
         // Check again under the lock: the record may have become durable just before the journal stopped.
-        if self.durable() >= position { Some(Ok(())) } else { queue.state.stopped().map(Err) }
+        if self.durable() >= position { Some(Ok(())) } else { queue.state.stop_reason().map(Err) }
     }
 
     /// Requests an immediate sync of all appended records, whatever the interval. Does not wait.
     pub fn sync_now(&self) {
-        self.shared.request(|queue| queue.sync_now = true);
+        self.shared.request(|queue| queue.must_sync = true);
     }
 
     /// Returns the journal's current state.
@@ -440,7 +443,7 @@ impl Journal {
 
     /// How many bytes wait to be written.
     pub fn pending_bytes(&self) -> usize {
-        self.shared.queue.lock().bytes
+        self.shared.queue.lock().pending_bytes
     }
 
     /// Whether so many bytes are pending that callers should apply backpressure.
@@ -455,23 +458,24 @@ impl Journal {
 
     /// The bytes of all records that were appended and not discarded at once.
     pub(crate) fn appended_bytes(&self) -> u64 {
-        self.directory().reserved().appended()
+        self.directory().snapshot_reserve().appended_bytes()
     }
 
     /// Measures the free space for [`Self::shortfall`]. Returns `None` if the operating system does not report it.
     pub(crate) fn measure_space(&self) -> Option<Space> {
         let appended_on_disk = {
             let queue = self.shared.queue.lock();
-            self.appended_bytes().saturating_sub(queue.bytes as u64)
+            self.appended_bytes().saturating_sub(queue.pending_bytes as u64)
         };
-        Space::of(self.directory().path())
-            .inspect(|space| self.directory().reserved().update_budget(*space, appended_on_disk))
+        Space::of(self.directory().path()).inspect(|space| {
+            self.directory().snapshot_reserve().update_budget(*space, appended_on_disk)
+        })
     }
 
     /// Returns how many more bytes must be free before the caller may add data. The journal accepts records regardless.
     #[inline]
     pub(crate) fn shortfall(&self) -> u64 {
-        self.directory().reserved().shortfall()
+        self.directory().snapshot_reserve().shortfall()
     }
 
     /// Returns the journal's statistics.
@@ -492,8 +496,8 @@ impl Journal {
     /// Syncs all appended records and closes the journal. Blocks. Records appended later are discarded. It does nothing
     /// on a handle from `unguarded`.
     pub fn close(&self) {
-        if let Some(guard) = &self.guard {
-            guard.close();
+        if let Some(closer) = &self.closer {
+            closer.close();
         }
     }
 }
@@ -502,22 +506,22 @@ impl Journal {
 impl Journal {
     /// A handle that does not keep the journal open when all others are gone.
     pub fn unguarded(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared), guard: None }
+        Self { shared: Arc::clone(&self.shared), closer: None }
     }
 
     /// Fails if a snapshot is running already.
     pub(super) fn mark_snapshot_running(&self) -> Result<(), StorageError> {
         let mut queue = self.shared.queue.lock();
-        if std::mem::replace(&mut queue.snapshot_running, true) {
+        if std::mem::replace(&mut queue.is_snapshot_running, true) {
             return Err(StorageError::SnapshotRunning);
         }
-        self.shared.directory.reserved().begin_snapshot();
+        self.shared.directory.snapshot_reserve().begin_snapshot();
         Ok(())
     }
 
     pub(super) fn mark_snapshot_ended(&self) {
-        self.shared.directory.reserved().end_snapshot();
-        self.shared.queue.lock().snapshot_running = false;
+        self.shared.directory.snapshot_reserve().end_snapshot();
+        self.shared.queue.lock().is_snapshot_running = false;
     }
 
     /// Rotates to a new segment, and returns its number and the gap count. Only the running snapshot may call this.
@@ -530,7 +534,7 @@ impl Journal {
             // On a full disk the syncing thread still answers. Once failed or closed it may have ended, so do not wait
             // for it.
             let has_ended = matches!(queue.state, State::Failed { .. } | State::Closed);
-            let stopped = if has_ended { queue.state.stopped() } else { None };
+            let stopped = if has_ended { queue.state.stop_reason() } else { None };
             queue.rotation_result.take().or(stopped.map(Err))
         })
     }
@@ -539,10 +543,10 @@ impl Journal {
     /// time.
     pub(super) fn wait_until_synced(&self, position: Position) -> Result<u64, Stopped> {
         self.wait_for(|queue| {
-            if self.shared.synced.load(Ordering::Acquire) >= position.0 {
+            if self.shared.synced_position.load(Ordering::Acquire) >= position.0 {
                 return Some(Ok(queue.gap_count));
             }
-            queue.state.stopped().map(Err)
+            queue.state.stop_reason().map(Err)
         })
     }
 
@@ -552,7 +556,7 @@ impl Journal {
         self.shared.request(|queue| queue.snapshot_done_at_gap_count = Some(gap_count));
         self.wait_for(|queue| {
             let is_done =
-                queue.snapshot_done_at_gap_count.is_none() || queue.state.stopped().is_some();
+                queue.snapshot_done_at_gap_count.is_none() || queue.state.stop_reason().is_some();
             is_done.then_some(())
         });
     }
@@ -560,7 +564,7 @@ impl Journal {
     /// Blocks until `ready` returns a value.
     fn wait_for<T>(&self, mut ready: impl FnMut(&mut Queue) -> Option<T>) -> T {
         loop {
-            let changed = self.shared.changed.listen();
+            let changed = self.shared.progress_changed.listen();
             if let Some(found) = ready(&mut self.shared.queue.lock()) {
                 return found;
             }
@@ -576,29 +580,29 @@ impl std::fmt::Debug for Journal {
 }
 
 impl Queue {
-    fn new(salvaged: bool) -> Self {
+    fn new(has_damaged_files: bool) -> Self {
         Self {
             chunks: Vec::new(),
-            bytes: 0,
-            appended: 0,
-            spare: Vec::new(),
-            waiting: Waiting::No,
+            pending_bytes: 0,
+            appended_count: 0,
+            spare_chunk: Vec::new(),
+            sleep: WriterSleep::Awake,
             state: State::Open,
             gap_count: 0,
-            sync_now: false,
+            must_sync: false,
             must_close: false,
             must_rotate: false,
             rotation_result: None,
             snapshot_done_at_gap_count: None,
-            snapshot_running: false,
-            salvaged,
+            is_snapshot_running: false,
+            has_damaged_files,
         }
     }
 
     /// The chunk to which short records are added.
     fn shared_chunk(&mut self) -> &mut Vec<u8> {
         if self.chunks.last().is_none_or(|chunk| chunk.len() >= CHUNK_BYTES) {
-            let chunk = std::mem::take(&mut self.spare);
+            let chunk = std::mem::take(&mut self.spare_chunk);
             self.chunks.push(chunk);
         }
         self.chunks.last_mut().expect("one was added if there was none")

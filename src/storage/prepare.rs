@@ -35,10 +35,10 @@ struct Shared {
 enum NextSegment {
     /// No segment was requested, or its creation failed.
     #[default]
-    Empty,
+    Absent,
     /// The segment with this number is to be created.
     Requested(u64),
-    Working,
+    Creating,
     Ready(Segment),
     Stopped,
 }
@@ -62,27 +62,27 @@ impl Preparer {
     /// Requests a segment, unless one is ready or in progress.
     pub(super) fn request(&self, number: u64) {
         let mut next_segment = self.shared.next_segment.lock();
-        if matches!(*next_segment, NextSegment::Empty) {
+        if matches!(*next_segment, NextSegment::Absent) {
             *next_segment = NextSegment::Requested(number);
             drop(next_segment);
             self.shared.changed.notify_all();
         }
     }
 
-    /// Returns segment `number` with a length of at least `bytes`: the preallocated one if it fits, otherwise a new
+    /// Returns segment `number` with a length of at least `bytes_min`: the preallocated one if it fits, otherwise a new
     /// one. Blocks while a segment is being created.
     pub(super) fn take(
         &self,
         number: u64,
-        bytes: usize,
+        bytes_min: usize,
         purpose: Purpose,
     ) -> Result<Segment, StorageError> {
-        match self.take_ready().filter(|it| it.number == number && it.bytes >= bytes) {
+        match self.take_ready().filter(|it| it.number == number && it.file_length >= bytes_min) {
             Some(segment) => Ok(segment),
             // This replaces a preallocated file that is too short.
             None => {
                 let bytes =
-                    segment_length(&self.directory, number, purpose, bytes, self.usual_bytes)?;
+                    segment_length(&self.directory, number, purpose, bytes_min, self.usual_bytes)?;
                 // This segment directly continues the previous one.
                 let after_gap = false;
                 Segment::create(&self.directory, number, bytes, after_gap)
@@ -98,7 +98,7 @@ impl Preparer {
     /// Takes the preallocated segment. Blocks while a segment is being created.
     fn take_ready(&self) -> Option<Segment> {
         let mut next_segment = self.shared.next_segment.lock();
-        while matches!(*next_segment, NextSegment::Requested(_) | NextSegment::Working) {
+        while matches!(*next_segment, NextSegment::Requested(_) | NextSegment::Creating) {
             next_segment = self.shared.changed.wait(next_segment);
         }
         match std::mem::take(&mut *next_segment) {
@@ -111,7 +111,7 @@ impl Preparer {
 impl Drop for Preparer {
     fn drop(&mut self) {
         let mut next_segment = self.shared.next_segment.lock();
-        while matches!(*next_segment, NextSegment::Working) {
+        while matches!(*next_segment, NextSegment::Creating) {
             next_segment = self.shared.changed.wait(next_segment);
         }
         *next_segment = NextSegment::Stopped;
@@ -124,7 +124,7 @@ impl Drop for Preparer {
     }
 }
 
-/// Returns the length of a new segment: at least `bytes_min`, and `usual` while space is ample.
+/// Returns the length of a new segment: at least `bytes_min`, and `usual_bytes` while space is ample.
 ///
 /// Some disk space is reserved for the next snapshot. If the segment would need that space, this fails as on a full
 /// disk. The exception is the segment that the journal begins in order to take that snapshot, which `purpose` tells.
@@ -133,12 +133,12 @@ pub(super) fn segment_length(
     number: u64,
     purpose: Purpose,
     bytes_min: usize,
-    usual: usize,
+    usual_bytes: usize,
 ) -> Result<usize, StorageError> {
     let space = Space::of(directory.path());
-    directory.reserved().segment_bytes(space, purpose, bytes_min, usual).map_err(|source| {
-        StorageError::io("write", &segment_path(directory.path(), number), source)
-    })
+    directory.snapshot_reserve().segment_bytes(space, purpose, bytes_min, usual_bytes).map_err(
+        |source| StorageError::io("write", &segment_path(directory.path(), number), source),
+    )
 }
 
 /// The loop of the preallocating thread.
@@ -148,7 +148,7 @@ fn run(shared: &Shared, directory: &Directory, usual_bytes: usize) {
         match *next_segment {
             NextSegment::Stopped => return,
             NextSegment::Requested(number) => {
-                *next_segment = NextSegment::Working;
+                *next_segment = NextSegment::Creating;
                 drop(next_segment);
                 let created = segment_length(
                     directory,
@@ -163,7 +163,7 @@ fn run(shared: &Shared, directory: &Directory, usual_bytes: usize) {
                 });
                 next_segment = shared.next_segment.lock();
                 // The error is dropped: `take` retries, and reports it then.
-                *next_segment = created.map_or(NextSegment::Empty, NextSegment::Ready);
+                *next_segment = created.map_or(NextSegment::Absent, NextSegment::Ready);
                 shared.changed.notify_all();
             }
             _ => next_segment = shared.changed.wait(next_segment),

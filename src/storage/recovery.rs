@@ -117,18 +117,18 @@ pub struct Recovery {
 /// The repairs that must precede any append.
 #[derive(Debug, Default)]
 pub(super) struct RepairPlan {
-    pub(super) recovery: Recovery,
+    pub(super) report: Recovery,
     /// The number of the segment in which the journal continues.
     pub(super) next_segment: u64,
     /// The number of a segment that lacks an end marker, and the offset where its records end.
     unfinished_segment: Option<(u64, usize)>,
     /// Obsolete files, in a safe order of removal.
-    leftovers: Vec<String>,
+    obsolete_files: Vec<String>,
     /// Damaged snapshots, which are moved aside.
-    damaged: Vec<String>,
+    damaged_snapshots: Vec<String>,
     /// Segments and snapshots that stay, with their lengths.
-    pub(super) segments: BTreeMap<u64, u64>,
-    pub(super) snapshots: BTreeMap<u64, u64>,
+    pub(super) segment_lengths: BTreeMap<u64, u64>,
+    pub(super) snapshot_lengths: BTreeMap<u64, u64>,
 }
 
 type Visit<'a> = &'a mut dyn FnMut(RecoveredFrame<'_>) -> Result<(), Rejected>;
@@ -154,13 +154,13 @@ pub(super) fn read(
         total_bytes: 0,
         plan: RepairPlan::default(),
     };
-    reader.plan.segments = file_lengths(&segments, |number| segment_path(path, number))?;
-    reader.plan.snapshots = file_lengths(&snapshots, |number| snapshot_path(path, number))?;
+    reader.plan.segment_lengths = file_lengths(&segments, |number| segment_path(path, number))?;
+    reader.plan.snapshot_lengths = file_lengths(&snapshots, |number| snapshot_path(path, number))?;
     if salvage {
         reader.salvage(&segments, &snapshots)?;
     } else {
         check_required_segment(path, &segments, &snapshots)?;
-        reader.read(&segments, &snapshots)?;
+        reader.replay(&segments, &snapshots)?;
     }
     Ok(reader.plan)
 }
@@ -208,7 +208,7 @@ pub(super) fn record_skipped(skipped: &mut Vec<Skipped>, path: &Path, offset: u6
 }
 
 /// Returns the first missing segment number from `start` on.
-fn first_hole(segments: &BTreeSet<u64>, start: u64) -> Option<u64> {
+fn first_missing_segment(segments: &BTreeSet<u64>, start: u64) -> Option<u64> {
     let last = segments.last().copied().unwrap_or(0).max(start);
     (start..=last).find(|number| !segments.contains(number))
 }
@@ -226,7 +226,7 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// Replays the chosen snapshot and the segments after it, and plans the removal of the files before it.
-    fn read(
+    fn replay(
         &mut self,
         segments: &BTreeSet<u64>,
         snapshots: &BTreeSet<u64>,
@@ -235,7 +235,7 @@ impl Reader<'_> {
         let snapshot = self.choose_snapshot(segments, snapshots)?;
         let first_segment = snapshot.unwrap_or(1);
         if !segments.is_empty() || snapshot.is_some() {
-            match first_hole(segments, first_segment) {
+            match first_missing_segment(segments, first_segment) {
                 None => {}
                 // The segments do not start at 1, so a snapshot must have replaced the earlier ones. Report that
                 // snapshot as missing.
@@ -243,25 +243,25 @@ impl Reader<'_> {
                     let oldest = segments.first().copied().unwrap_or(1);
                     return Err(StorageError::Incomplete { path: snapshot_path(&path, oldest) });
                 }
-                Some(hole) => {
-                    return Err(StorageError::Incomplete { path: segment_path(&path, hole) });
+                Some(missing) => {
+                    return Err(StorageError::Incomplete { path: segment_path(&path, missing) });
                 }
             }
         }
-        let lengths = self.plan.segments.range(first_segment..).map(|(_, length)| *length);
-        let snapshot_bytes = snapshot.and_then(|it| self.plan.snapshots.get(&it)).copied();
+        let lengths = self.plan.segment_lengths.range(first_segment..).map(|(_, length)| *length);
+        let snapshot_bytes = snapshot.and_then(|it| self.plan.snapshot_lengths.get(&it)).copied();
         self.total_bytes = lengths.sum::<u64>() + snapshot_bytes.unwrap_or(0);
         if let Some(number) = snapshot {
-            self.plan.recovery.snapshot = Some(number);
+            self.plan.report.snapshot = Some(number);
             let salvage = false;
-            self.read_snapshot(number, salvage)?;
+            self.replay_snapshot(number, salvage)?;
         }
         let old_segments = segments.range(..first_segment).map(|it| (*it, "segment"));
         let old_snapshots = snapshots.range(..first_segment).map(|it| (*it, "snapshot"));
         for (number, kind) in old_segments.chain(old_snapshots) {
-            self.plan.leftovers.push(format!("{kind}-{number:012}"));
+            self.plan.obsolete_files.push(format!("{kind}-{number:012}"));
         }
-        self.read_segments(segments, first_segment)
+        self.replay_segments(segments, first_segment)
     }
 
     /// Chooses the snapshot to replay: the newest, unless it is damaged and the files that it replaced still exist.
@@ -272,16 +272,16 @@ impl Reader<'_> {
         snapshots: &BTreeSet<u64>,
     ) -> Result<Option<u64>, StorageError> {
         let path = self.directory.path().to_owned();
-        let mut damage = None;
+        let mut newest_damage = None;
         for number in snapshots.iter().rev() {
             // A replay could also start from an older snapshot or from segment 1, if all segments since then exist.
             let mut older_starts = snapshots.range(..*number).copied().chain([1]);
-            let has_fallback =
-                older_starts.any(|start| start < *number && first_hole(segments, start).is_none());
+            let has_fallback = older_starts
+                .any(|start| start < *number && first_missing_segment(segments, start).is_none());
             if !has_fallback {
                 // Without a fallback it is pointless to verify this snapshot first. The replay will find any damage.
-                return match damage {
-                    Some(error) if first_hole(segments, *number).is_some() => Err(error),
+                return match newest_damage {
+                    Some(error) if first_missing_segment(segments, *number).is_some() => Err(error),
                     _ => Ok(Some(*number)),
                 };
             }
@@ -289,12 +289,12 @@ impl Reader<'_> {
             let id = self.directory.id();
             // Verify the whole snapshot before any of it is replayed, while the fallback is still possible.
             let salvage = false;
-            let read = read_snapshot(&path, id, *number, salvage, &mut |_| Ok(()), &mut |_| {});
-            match read {
+            let verified = read_snapshot(&path, id, *number, salvage, &mut |_| Ok(()), &mut |_| {});
+            match verified {
                 Ok(_) => return Ok(Some(*number)),
                 Err(error @ StorageError::Damaged { .. }) => {
-                    damage.get_or_insert(error);
-                    self.plan.damaged.push(format!("snapshot-{number:012}"));
+                    newest_damage.get_or_insert(error);
+                    self.plan.damaged_snapshots.push(format!("snapshot-{number:012}"));
                 }
                 Err(error) => return Err(error),
             }
@@ -302,11 +302,11 @@ impl Reader<'_> {
         Ok(None)
     }
 
-    fn read_snapshot(&mut self, number: u64, salvage: bool) -> Result<(), StorageError> {
+    fn replay_snapshot(&mut self, number: u64, salvage: bool) -> Result<(), StorageError> {
         let path = snapshot_path(self.directory.path(), number);
         let (visit, progress) = (&mut self.visit, &mut self.progress);
-        let (before, total_bytes) = (self.done_bytes, self.total_bytes);
-        let (mut done_bytes, mut reported) = (before, before);
+        let (done_before, total_bytes) = (self.done_bytes, self.total_bytes);
+        let (mut done_bytes, mut reported_bytes) = (done_before, done_before);
         let found = read_snapshot(
             &path,
             self.directory.id(),
@@ -315,121 +315,137 @@ impl Reader<'_> {
             &mut |bytes| visit(RecoveredFrame { kind: FrameKind::Snapshot, bytes }),
             &mut |bytes| {
                 done_bytes += bytes;
-                if done_bytes - reported >= PROGRESS_STEP_BYTES {
-                    reported = done_bytes;
+                if done_bytes - reported_bytes >= PROGRESS_STEP_BYTES {
+                    reported_bytes = done_bytes;
                     progress(Progress { bytes_read: done_bytes, bytes_total: total_bytes });
                 }
             },
         )?;
-        self.plan.recovery.frames += found.frames;
+        self.plan.report.frames += found.piece_count;
         for skipped in found.skipped {
-            record_skipped(&mut self.plan.recovery.skipped, &path, skipped.offset, skipped.what);
+            record_skipped(&mut self.plan.report.skipped, &path, skipped.offset, skipped.what);
         }
-        let length = self.plan.snapshots.get(&number).copied().unwrap_or(0);
+        let length = self.plan.snapshot_lengths.get(&number).copied().unwrap_or(0);
         self.report_progress(length);
         Ok(())
     }
 
     fn report_progress(&mut self, bytes: u64) {
         self.done_bytes += bytes;
-        self.plan.recovery.bytes += bytes;
+        self.plan.report.bytes += bytes;
         (self.progress)(Progress { bytes_read: self.done_bytes, bytes_total: self.total_bytes });
     }
 
     /// Replays the segments from `first` on, and plans where the journal continues.
-    fn read_segments(&mut self, segments: &BTreeSet<u64>, first: u64) -> Result<(), StorageError> {
+    fn replay_segments(
+        &mut self,
+        segments: &BTreeSet<u64>,
+        first: u64,
+    ) -> Result<(), StorageError> {
         let path = self.directory.path().to_owned();
         let last = segments.last().copied().unwrap_or(0);
         let mut file = Vec::new();
-        // `last_used` is the last segment with a record. `tail` is the segment and offset at which the records stop
+        // `last_with_records` is the last segment with a record. `unmarked_end` is the segment and offset at which the records stop
         // without an end marker, as after a crash. No later segment may have records then.
-        let mut last_used = None;
-        let mut tail: Option<(u64, usize)> = None;
+        let mut last_with_records = None;
+        let mut unmarked_end: Option<(u64, usize)> = None;
         let mut last_before_gap = last;
         for number in segments.range(first..).copied() {
-            let segment = segment_path(&path, number);
-            load_segment(&segment, &mut file)?;
+            let path_of_segment = segment_path(&path, number);
+            load_segment(&path_of_segment, &mut file)?;
             let kind = FileKind::Segment;
             let header = FileHeader::decode(&file, kind, self.directory.id(), number)
-                .map_err(|bad| header_error(&segment, bad))?;
+                .map_err(|bad| header_error(&path_of_segment, bad))?;
             // A gap just before segment `first` is harmless, because the snapshot has the effects of the discarded
             // records. Any later gap ends the replay.
             if header.after_gap && number != first {
-                self.plan.recovery.segments_after_gap = last - number + 1;
+                self.plan.report.segments_after_gap = last - number + 1;
                 last_before_gap = number - 1;
                 break;
             }
-            if let Some((tail_segment, tail_offset)) = tail {
-                self.check_unused(&file, &segment, header.salt(), tail_segment, tail_offset)?;
+            if let Some((unmarked_segment, records_end)) = unmarked_end {
+                self.check_unused(
+                    &file,
+                    &path_of_segment,
+                    header.salt(),
+                    unmarked_segment,
+                    records_end,
+                )?;
                 self.report_progress(file.len() as u64);
                 continue;
             }
             let visit = &mut self.visit;
             let scan = scan(&file, header.salt(), |offset, bytes| {
                 visit(RecoveredFrame { kind: FrameKind::Journal, bytes }).map_err(|reason| {
-                    let (path, offset) = (segment.clone(), offset as u64);
+                    let (path, offset) = (path_of_segment.clone(), offset as u64);
                     StorageError::Rejected { path, offset, reason }
                 })
             })?;
-            self.plan.recovery.segments += 1;
-            self.plan.recovery.frames += scan.frames;
-            if scan.frames > 0 {
-                last_used = Some(number);
+            self.plan.report.segments += 1;
+            self.plan.report.frames += scan.record_count;
+            if scan.record_count > 0 {
+                last_with_records = Some(number);
             }
             let offset = scan.end_offset as u64;
-            let lacks_end_marker = matches!(scan.ending, Ending::Open | Ending::Torn);
+            let lacks_end_marker = matches!(scan.ending, Ending::Unmarked | Ending::Torn);
             if lacks_end_marker && is_truncated(&file, &header, scan.end_offset) {
-                return Err(StorageError::Damaged { path: segment, offset, what: TRUNCATED });
+                return Err(StorageError::Damaged {
+                    path: path_of_segment,
+                    offset,
+                    what: TRUNCATED,
+                });
             }
             match scan.ending {
                 // This end marker says that the next segment exists.
-                Ending::Ended(Kind::Rotated) if number == last => {
+                Ending::Marker(Kind::Rotated) if number == last => {
                     return Err(StorageError::Incomplete { path: segment_path(&path, last + 1) });
                 }
-                Ending::Ended(_) => {}
-                Ending::Open => tail = Some((number, scan.end_offset)),
+                Ending::Marker(_) => {}
+                Ending::Unmarked => unmarked_end = Some((number, scan.end_offset)),
                 Ending::Torn => {
-                    tail = Some((number, scan.end_offset));
+                    unmarked_end = Some((number, scan.end_offset));
                     let rest = file.get(scan.end_offset..).unwrap_or_default();
                     // The torn bytes reach up to the last byte that is not zero.
                     let bytes = rest.iter().rposition(|byte| *byte != 0).map_or(0, |it| it + 1);
                     let bytes = bytes as u64;
-                    self.plan.recovery.cut = Some(Cut { path: segment, offset, bytes });
+                    self.plan.report.cut = Some(Cut { path: path_of_segment, offset, bytes });
                 }
                 Ending::Damaged(what) => {
-                    return Err(StorageError::Damaged { path: segment, offset, what });
+                    return Err(StorageError::Damaged { path: path_of_segment, offset, what });
                 }
             }
             self.report_progress(file.len() as u64);
         }
-        self.plan.next_segment = last_used.map_or(first, |last_used| last_used + 1);
+        self.plan.next_segment =
+            last_with_records.map_or(first, |last_with_records| last_with_records + 1);
         // A segment without records is replaced, and needs no end marker.
-        self.plan.unfinished_segment = tail.filter(|(number, _)| *number < self.plan.next_segment);
+        self.plan.unfinished_segment =
+            unmarked_end.filter(|(number, _)| *number < self.plan.next_segment);
         debug_assert!(last_before_gap + 1 >= self.plan.next_segment, "no hole is left behind");
         // Remove the later segments from the last one backwards, so that a crash leaves no hole. Segment `next_segment` is
         // overwritten instead.
         let surplus = segments.range(self.plan.next_segment + 1..).rev();
-        self.plan.leftovers.extend(surplus.map(|number| format!("segment-{number:012}")));
+        self.plan.obsolete_files.extend(surplus.map(|number| format!("segment-{number:012}")));
         Ok(())
     }
 
-    /// Checks that the segment in `file` is unused, as it must be because the records of the earlier `tail_segment`
-    /// stop at `tail_offset` without an end marker.
+    /// Checks that the segment in `file` is unused, as it must be because the records of the earlier `unmarked_segment`
+    /// stop at `records_end` without an end marker.
     fn check_unused(
         &self,
         file: &[u8],
         path: &Path,
         salt: Salt,
-        tail_segment: u64,
-        tail_offset: usize,
+        unmarked_segment: u64,
+        records_end: usize,
     ) -> Result<(), StorageError> {
         if is_zero(file.get(FILE_HEADER_BYTES..).unwrap_or_default()) {
             return Ok(());
         }
         if frame::find_header(file, salt, FILE_HEADER_BYTES, |_| true).is_some() {
             let what = "records end here, but the next segment has more";
-            let path = segment_path(self.directory.path(), tail_segment);
-            return Err(StorageError::Damaged { path, offset: tail_offset as u64, what });
+            let path = segment_path(self.directory.path(), unmarked_segment);
+            return Err(StorageError::Damaged { path, offset: records_end as u64, what });
         }
         let (path, offset) = (path.to_owned(), FILE_HEADER_BYTES as u64);
         let what = "no record begins here, though the segment is in use";
@@ -443,17 +459,17 @@ impl Reader<'_> {
         snapshots: &BTreeSet<u64>,
     ) -> Result<(), StorageError> {
         let path = self.directory.path().to_owned();
-        let all = self.plan.segments.values().chain(self.plan.snapshots.values());
+        let all = self.plan.segment_lengths.values().chain(self.plan.snapshot_lengths.values());
         self.total_bytes = all.sum();
         let required_by_blob = self.salvage_required_segment(segments);
         let first_expected = snapshots.last().copied().unwrap_or(1);
         if let Some(first) = segments.first().filter(|first| **first > first_expected) {
             let what = format!("the data before segment {first} is missing");
-            record_skipped(&mut self.plan.recovery.skipped, &snapshot_path(&path, *first), 0, what);
+            record_skipped(&mut self.plan.report.skipped, &snapshot_path(&path, *first), 0, what);
         }
         for number in snapshots {
-            self.read_snapshot(*number, true)?;
-            self.plan.recovery.snapshot = Some(*number);
+            self.replay_snapshot(*number, true)?;
+            self.plan.report.snapshot = Some(*number);
         }
         let mut file = Vec::new();
         let (mut next_expected, mut required) = (None, required_by_blob);
@@ -468,15 +484,15 @@ impl Reader<'_> {
         for number in segments.iter().copied() {
             let segment = segment_path(&path, number);
             for missing in next_expected.into_iter().flat_map(|it| it..number) {
-                record_missing(&mut self.plan.recovery.skipped, missing);
-                if self.plan.recovery.skipped.len() >= SKIPPED_MAX {
+                record_missing(&mut self.plan.report.skipped, missing);
+                if self.plan.report.skipped.len() >= SKIPPED_MAX {
                     break;
                 }
             }
             next_expected = Some(number + 1);
-            self.plan.recovery.segments += 1;
+            self.plan.report.segments += 1;
             if let Err(error) = load_segment(&segment, &mut file) {
-                record_skipped(&mut self.plan.recovery.skipped, &segment, 0, error.to_string());
+                record_skipped(&mut self.plan.report.skipped, &segment, 0, error.to_string());
                 continue;
             }
             let end_marker = self.salvage_segment(&segment, &file, number);
@@ -486,7 +502,7 @@ impl Reader<'_> {
             if end_marker == Some(Kind::Rotated) && segments.last() == Some(&number) {
                 required = required.max(number + 1);
                 if required > required_by_blob {
-                    record_missing(&mut self.plan.recovery.skipped, required);
+                    record_missing(&mut self.plan.report.skipped, required);
                 }
             }
         }
@@ -500,7 +516,7 @@ impl Reader<'_> {
     /// unreadable `journal.blob`, or a missing required segment, as skipped.
     fn salvage_required_segment(&mut self, segments: &BTreeSet<u64>) -> u64 {
         let path = self.directory.path();
-        let skipped = &mut self.plan.recovery.skipped;
+        let skipped = &mut self.plan.report.skipped;
         match read_required_segment(path) {
             Ok(Some(required)) => {
                 if segments.last().copied().unwrap_or(0) < required {
@@ -525,7 +541,7 @@ impl Reader<'_> {
     fn salvage_segment(&mut self, path: &Path, file: &[u8], number: u64) -> Option<Kind> {
         let (kind, id) = (FileKind::Segment, self.directory.id());
         let salt = Salt::new(kind, id, number);
-        let recovery = &mut self.plan.recovery;
+        let recovery = &mut self.plan.report;
         let header = FileHeader::decode(file, kind, id, number);
         if let Err(bad) = header {
             record_skipped(&mut recovery.skipped, path, 0, header_error(path, bad).to_string());
@@ -596,23 +612,23 @@ impl RepairPlan {
     pub(super) fn apply(&mut self, directory: &Directory) -> Result<(), StorageError> {
         let path = directory.path();
         if let Some((number, records_end)) = self.unfinished_segment {
-            let bytes = end_segment(directory, number, records_end)?;
-            self.segments.insert(number, bytes);
+            let bytes = write_end_marker(directory, number, records_end)?;
+            self.segment_lengths.insert(number, bytes);
         }
-        if !self.damaged.is_empty() {
-            let names: Vec<&str> = self.damaged.iter().map(String::as_str).collect();
-            self.recovery.set_aside = Some(set_aside(path, &names)?);
+        if !self.damaged_snapshots.is_empty() {
+            let names: Vec<&str> = self.damaged_snapshots.iter().map(String::as_str).collect();
+            self.report.set_aside = Some(set_aside(path, &names)?);
         }
-        for name in &self.leftovers {
+        for name in &self.obsolete_files {
             let path = path.join(name);
             fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))?;
         }
-        for name in self.leftovers.iter().chain(&self.damaged) {
+        for name in self.obsolete_files.iter().chain(&self.damaged_snapshots) {
             if let Some(number) = parse_file_number(name, "segment-") {
-                self.segments.remove(&number);
+                self.segment_lengths.remove(&number);
             }
             if let Some(number) = parse_file_number(name, "snapshot-") {
-                self.snapshots.remove(&number);
+                self.snapshot_lengths.remove(&number);
             }
         }
         Ok(())
@@ -621,7 +637,7 @@ impl RepairPlan {
 
 /// Writes an end marker at the offset `records_end`, truncates the segment after it, and returns the new length. The
 /// records are synced first, because the marker declares them synced.
-fn end_segment(
+fn write_end_marker(
     directory: &Directory,
     number: u64,
     records_end: usize,

@@ -49,7 +49,7 @@ pub(super) enum Purpose {
     Records,
     /// Records after a *gap*: the journal has discarded earlier records, as on a full disk. Recovery cannot use records
     /// after a gap, so they count as durable only once a snapshot is complete.
-    CatchingUp,
+    AfterGap,
     /// The new segment that the journal begins when a snapshot starts. It is never refused, because the snapshot frees
     /// space.
     Snapshot,
@@ -59,27 +59,27 @@ pub(super) enum Purpose {
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
     /// The snapshot's estimated size, or 0 without an estimate.
-    estimate: AtomicU64,
+    estimated_snapshot_bytes: AtomicU64,
     /// The bytes that the running snapshot has written so far.
-    written: AtomicU64,
+    snapshot_written_bytes: AtomicU64,
     /// The size of the files that the running snapshot will replace.
-    replaced: AtomicU64,
-    is_running: AtomicBool,
+    replaced_bytes: AtomicU64,
+    is_snapshot_running: AtomicBool,
     /// The total bytes of the records that were appended to the journal, whether or not they are on disk yet.
-    appended: AtomicU64,
-    /// There is a shortfall if `appended + reserve > budget`. Each measurement of the disk sets `budget = free +
+    appended_bytes: AtomicU64,
+    /// There is a shortfall if `appended_bytes + reserve > space_budget`. Each measurement of the disk sets `budget = free +
     /// appended_on_disk - 2 * margin`, where `free` includes what a running snapshot has written.
     ///
-    /// `appended_on_disk` is the part of `appended` that was on disk at the measurement. Those bytes have already
+    /// `appended_on_disk` is the part of `appended_bytes` that was on disk at the measurement. Those bytes have already
     /// reduced `free`, so without this term they would count twice.
-    budget: Budget,
+    space_budget: SpaceBudget,
 }
 
 /// A number of bytes that may be negative. It is unlimited until the first measurement.
 #[derive(Debug)]
-struct Budget(AtomicI64);
+struct SpaceBudget(AtomicI64);
 
-impl Default for Budget {
+impl Default for SpaceBudget {
     fn default() -> Self {
         Self(AtomicI64::new(i64::MAX))
     }
@@ -98,99 +98,105 @@ impl Space {
 impl Reserve {
     /// Sets the estimated size of a snapshot.
     pub(super) fn set_estimate(&self, bytes: u64) {
-        self.estimate.store(bytes, Relaxed);
+        self.estimated_snapshot_bytes.store(bytes, Relaxed);
     }
 
     /// Records the start of a snapshot. Until `set_replaced` is called, the snapshot is assumed to free plenty of
     /// space.
     pub(super) fn begin_snapshot(&self) {
-        self.replaced.store(u64::MAX / 2, Relaxed);
-        self.is_running.store(true, Relaxed);
+        self.replaced_bytes.store(u64::MAX / 2, Relaxed);
+        self.is_snapshot_running.store(true, Relaxed);
     }
 
     /// Records how many bytes the running snapshot will free when it is complete.
     pub(super) fn set_replaced(&self, bytes: u64) {
-        self.replaced.store(bytes, Relaxed);
+        self.replaced_bytes.store(bytes, Relaxed);
     }
 
     /// Records that the running snapshot has written `bytes` more.
     pub(super) fn add_written(&self, bytes: u64) {
-        self.written.fetch_add(bytes, Relaxed);
+        self.snapshot_written_bytes.fetch_add(bytes, Relaxed);
     }
 
     /// Records that the snapshot is complete or abandoned, so the next one needs the full reserve again.
     pub(super) fn end_snapshot(&self) {
-        self.is_running.store(false, Relaxed);
-        self.written.store(0, Relaxed);
+        self.is_snapshot_running.store(false, Relaxed);
+        self.snapshot_written_bytes.store(0, Relaxed);
     }
 
     /// Counts an appended record. Callers hold the journal's lock, so this needs no atomic addition.
     #[inline]
     pub(super) fn count_appended(&self, bytes: u64) {
-        self.appended.store(self.appended() + bytes, Relaxed);
+        self.appended_bytes.store(self.appended_bytes() + bytes, Relaxed);
     }
 
     #[inline]
-    pub(super) fn appended(&self) -> u64 {
-        self.appended.load(Relaxed)
+    pub(super) fn appended_bytes(&self) -> u64 {
+        self.appended_bytes.load(Relaxed)
     }
 
     /// Updates the budget from a measurement. `appended_on_disk` counts the appended bytes that were written before it.
     pub(super) fn update_budget(&self, space: Space, appended_on_disk: u64) {
         let budget = signed(self.free_for_snapshot(space).saturating_add(appended_on_disk));
-        self.budget.0.store(budget - signed(2 * space.margin), Relaxed);
+        self.space_budget.0.store(budget - signed(2 * space.margin), Relaxed);
     }
 
     /// Returns how many more bytes must be free before data may be added. It needs no system call, because it counts
     /// the bytes appended since the last measurement. Other uses of the disk show only at the next measurement.
     #[inline]
     pub(super) fn shortfall(&self) -> u64 {
-        let needed = signed(self.reserved_bytes().saturating_add(self.appended()));
-        u64::try_from(needed.saturating_sub(self.budget.0.load(Relaxed))).unwrap_or(0)
+        let needed = signed(self.reserved_bytes().saturating_add(self.appended_bytes()));
+        u64::try_from(needed.saturating_sub(self.space_budget.0.load(Relaxed))).unwrap_or(0)
     }
 
-    /// Returns the length of the next segment: `usual` while space is ample, and otherwise a short length, but at least
+    /// Returns the length of the next segment: `usual_bytes` while space is ample, and otherwise a short length, but at least
     /// `bytes_min`. Fails if the journal may not grow even by a short segment.
     pub(super) fn segment_bytes(
         &self,
         space: Option<Space>,
         purpose: Purpose,
         bytes_min: usize,
-        usual: usize,
+        usual_bytes: usize,
     ) -> io::Result<usize> {
-        let (long, short) = (bytes_min.max(usual), bytes_min.max(usual / SHORT_SEGMENT_DIVISOR));
-        let Some(space) = space else { return Ok(long) };
+        let (long_bytes, short_bytes) =
+            (bytes_min.max(usual_bytes), bytes_min.max(usual_bytes / SHORT_SEGMENT_DIVISOR));
+        let Some(space) = space else { return Ok(long_bytes) };
         // After a gap, a long segment must leave room for two snapshots. The first may be much larger than the files
         // that it replaces, and so free little space for the second.
-        let next_reserve = if purpose == Purpose::CatchingUp { self.reserved_bytes() } else { 0 };
+        let next_reserve = if purpose == Purpose::AfterGap { self.reserved_bytes() } else { 0 };
         // Space is ample if the journal could grow by this segment, a usual one after it, `next_reserve` and two
-        // margins. These margins come on top of what `admits` itself keeps free.
-        let ample_bytes = ((long + usual) as u64 + 2 * space.margin).saturating_add(next_reserve);
-        if self.admits(space, purpose, ample_bytes) {
-            Ok(long)
-        } else if purpose == Purpose::Snapshot || self.admits(space, purpose, short as u64) {
-            Ok(short)
+        // margins. These margins come on top of what `may_grow_by` itself keeps free.
+        let ample_bytes =
+            ((long_bytes + usual_bytes) as u64 + 2 * space.margin).saturating_add(next_reserve);
+        if self.may_grow_by(space, purpose, ample_bytes) {
+            Ok(long_bytes)
+        } else if purpose == Purpose::Snapshot
+            || self.may_grow_by(space, purpose, short_bytes as u64)
+        {
+            Ok(short_bytes)
         } else {
-            let why = "the remaining space is reserved for the snapshot that compacts the journal";
-            Err(io::Error::new(io::ErrorKind::StorageFull, why))
+            let reason =
+                "the remaining space is reserved for the snapshot that compacts the journal";
+            Err(io::Error::new(io::ErrorKind::StorageFull, reason))
         }
     }
 
     /// Whether the journal may grow by `bytes`.
-    pub(super) fn admits(&self, space: Space, purpose: Purpose, bytes: u64) -> bool {
-        let (estimate, reserved_bytes) = (self.estimate.load(Relaxed), self.reserved_bytes());
+    pub(super) fn may_grow_by(&self, space: Space, purpose: Purpose, bytes: u64) -> bool {
+        let (estimate, reserved_bytes) =
+            (self.estimated_snapshot_bytes.load(Relaxed), self.reserved_bytes());
         let (free, bytes_with_margin) = (self.free_for_snapshot(space), space.margin + bytes);
         if estimate == 0 {
             // Without an estimate there is nothing to reserve.
             true
-        } else if purpose == Purpose::CatchingUp {
+        } else if purpose == Purpose::AfterGap {
             // Only a snapshot makes these records durable, so it must still fit after the journal has grown. The bare
             // estimate suffices, without the extra eighth or a margin.
             free >= estimate.saturating_add(bytes)
         } else if free < reserved_bytes {
             // Less than the reserve is free already, so leave only the last margin free.
             free >= bytes_with_margin
-        } else if self.is_running.load(Relaxed) {
+        } else if self.is_snapshot_running.load(Relaxed) {
             // While a snapshot runs, the new segment must leave room for two snapshots:
             //
             // 1. The running one: `free - bytes >= reserve`.
@@ -200,7 +206,7 @@ impl Reserve {
             // The second condition is waived if `free_after_snapshot < reserve`, because the next snapshot would then
             // lack its reserve even without the new segment.
             let free_after_snapshot =
-                (free - reserved_bytes).saturating_add(self.replaced.load(Relaxed));
+                (free - reserved_bytes).saturating_add(self.replaced_bytes.load(Relaxed));
             free - reserved_bytes >= bytes
                 && (free_after_snapshot < reserved_bytes
                     || free_after_snapshot - reserved_bytes >= bytes_with_margin)
@@ -212,13 +218,13 @@ impl Reserve {
     /// Returns the size of the reserve: an eighth more than the snapshot's estimate.
     #[inline]
     fn reserved_bytes(&self) -> u64 {
-        let estimate = self.estimate.load(Relaxed);
+        let estimate = self.estimated_snapshot_bytes.load(Relaxed);
         estimate.saturating_add(estimate / ESTIMATE_SLACK_DIVISOR)
     }
 
     /// Returns the free space plus the bytes that a running snapshot has already written.
     fn free_for_snapshot(&self, space: Space) -> u64 {
-        space.free.saturating_add(self.written.load(Relaxed))
+        space.free.saturating_add(self.snapshot_written_bytes.load(Relaxed))
     }
 }
 
@@ -243,7 +249,7 @@ mod tests {
     /// Returns the space that remains of `free` once the journal has grown as far as it may, 10 bytes at a time. The
     /// margin is 50.
     fn left_by_journal(reserve: &Reserve, purpose: Purpose, mut free: u64) -> u64 {
-        while reserve.admits(Space { free, margin: 50 }, purpose, 10) {
+        while reserve.may_grow_by(Space { free, margin: 50 }, purpose, 10) {
             free -= 10;
         }
         free
@@ -256,8 +262,8 @@ mod tests {
         let left = |purpose, free| left_by_journal(&reserve(), purpose, free);
         assert_eq!(left(Purpose::Records, 1_000), 410);
         assert_eq!(left(Purpose::Records, 350), 50);
-        assert_eq!(left(Purpose::CatchingUp, 1_000), 320);
-        assert_eq!(left(Purpose::CatchingUp, 310), 310);
+        assert_eq!(left(Purpose::AfterGap, 1_000), 320);
+        assert_eq!(left(Purpose::AfterGap, 310), 310);
     }
 
     /// While a snapshot replaces 200 bytes, the journal leaves space for both this snapshot and the next.
@@ -286,7 +292,7 @@ mod tests {
         );
         assert_eq!(bytes(Purpose::Snapshot, 419), Some(10));
         // After a gap, a usual segment needs 1,100 bytes: the estimate, the reserve, 2 margins and two segments.
-        assert_eq!([1_100, 1_099].map(|it| bytes(Purpose::CatchingUp, it)), [Some(160), Some(10)]);
+        assert_eq!([1_100, 1_099].map(|it| bytes(Purpose::AfterGap, it)), [Some(160), Some(10)]);
     }
 
     proptest! {
@@ -309,14 +315,14 @@ mod tests {
                 reserve.count_appended(bytes);
                 space.free -= bytes;
                 if measures {
-                    reserve.update_budget(space, reserve.appended());
+                    reserve.update_budget(space, reserve.appended_bytes());
                 }
             }
             // The last record takes under 100 bytes, and adds under 115 to the reserve.
-            prop_assert!(reserve.admits(space, Purpose::Records, 1_000 - 215));
-            prop_assert!(!reserve.admits(space, Purpose::Records, 1_000));
+            prop_assert!(reserve.may_grow_by(space, Purpose::Records, 1_000 - 215));
+            prop_assert!(!reserve.may_grow_by(space, Purpose::Records, 1_000));
             space.free += reserve.shortfall();
-            reserve.update_budget(space, reserve.appended());
+            reserve.update_budget(space, reserve.appended_bytes());
             prop_assert_eq!(reserve.shortfall(), 0);
         }
     }

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use super::directory::{
     Directory, FORMAT_FILE, check_is_new, create_if_absent, file_names, is_known_file, lock,
-    random_id, read_format, remove_unfinished, set_aside, write_format,
+    random_id, read_format, remove_temporary_files, set_aside, write_format,
 };
 use super::error::StorageError;
 use super::frame::{BadHeader, FILE_HEADER_BYTES, FileHeader, FileKind};
@@ -43,7 +43,7 @@ impl Directory {
             return Ok((Self::open(path)?, Vec::new()));
         };
         let recovered_id = directory_id(path)?;
-        remove_unfinished(path)?;
+        remove_temporary_files(path)?;
         let id = recovered_id.map_or_else(|| random_id(path), Ok)?;
         if matches!(format_error, StorageError::Damaged { .. }) {
             set_aside(path, &[FORMAT_FILE])?;
@@ -60,7 +60,7 @@ impl Directory {
             0,
             format!("{}; {how_rebuilt}", describe(&format_error)),
         );
-        Ok((Self::locked(path, id, lock), skipped))
+        Ok((Self::from_locked(path, id, lock), skipped))
     }
 }
 
@@ -97,7 +97,7 @@ fn directory_id(path: &Path) -> Result<Option<[u8; 16]>, StorageError> {
             .and_then(|file| file.take(FILE_HEADER_BYTES as u64).read_to_end(&mut header))
             .map_err(|source| StorageError::io("read", &path, source))?;
         match FileHeader::decode_any(&header, kind) {
-            Ok(header) => *counts.entry(header.directory).or_default() += 1,
+            Ok(header) => *counts.entry(header.directory_id).or_default() += 1,
             Err(bad @ BadHeader::Newer(_)) => return Err(header_error(&path, bad)),
             Err(_) => {}
         }

@@ -20,7 +20,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::directory::{Directory, create_private, sync_directory, with_new_suffix};
+use super::directory::{Directory, create_private, sync_directory, temporary_path};
 use super::error::StorageError;
 use super::frame::{
     self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, FileKind, FrameAtOffset, Kind, Salt,
@@ -68,15 +68,15 @@ pub(super) struct Segment {
     /// Ties the frames' checksums to this file.
     salt: Salt,
     /// How long the file is.
-    pub(super) bytes: usize,
+    pub(super) file_length: usize,
     /// Where the next frame goes.
-    used: usize,
+    write_offset: usize,
     /// The offset up to which it is synced.
-    synced: usize,
+    synced_offset: usize,
 }
 
 impl Segment {
-    /// Preallocates a segment of `bytes` bytes and renames it into place, replacing any file of that name. `after_gap`
+    /// Preallocates a segment of `file_length` bytes and renames it into place, replacing any file of that name. `after_gap`
     /// records in its header that records were discarded before it.
     pub(super) fn create(
         directory: &Directory,
@@ -87,8 +87,8 @@ impl Segment {
         let path = segment_path(directory.path(), number);
         let kind = FileKind::Segment;
         let (id, length) = (directory.id(), bytes as u64);
-        let header = FileHeader { kind, directory: id, number, after_gap, length };
-        let temporary = with_new_suffix(&path);
+        let header = FileHeader { kind, directory_id: id, number, after_gap, length };
+        let temporary = temporary_path(&path);
         let file = create_private(&temporary)?;
         let result = preallocate(&file, &header, bytes)
             .map_err(|source| {
@@ -104,13 +104,22 @@ impl Segment {
             let _ = fs::remove_file(&temporary);
             return Err(error);
         }
-        let used = FILE_HEADER_BYTES;
+        let write_offset = FILE_HEADER_BYTES;
         let metadata = file.metadata().map_err(|source| StorageError::io("open", &path, source))?;
         let identity = (
             std::path::absolute(&path).unwrap_or_else(|_| path.clone()),
             system::file_id(&metadata),
         );
-        Ok(Self { file, identity, path, number, salt: header.salt(), bytes, used, synced: used })
+        Ok(Self {
+            file,
+            identity,
+            path,
+            number,
+            salt: header.salt(),
+            file_length: bytes,
+            write_offset,
+            synced_offset: write_offset,
+        })
     }
 
     #[cfg(test)]
@@ -119,11 +128,11 @@ impl Segment {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.used == FILE_HEADER_BYTES
+        self.write_offset == FILE_HEADER_BYTES
     }
 
-    pub(super) fn used(&self) -> usize {
-        self.used
+    pub(super) fn write_offset(&self) -> usize {
+        self.write_offset
     }
 
     /// Writes as many frames as fit from the start of `buffer`, which [`frame::push`] has filled. It completes their
@@ -132,11 +141,18 @@ impl Segment {
     pub(super) fn write(&mut self, buffer: &mut [u8]) -> io::Result<(u64, usize)> {
         let (mut frames, mut bytes) = (0, 0);
         while let Some(rest) = buffer.get_mut(bytes..).filter(|rest| !rest.is_empty()) {
-            let length = frame::pushed_bytes(rest);
-            if length > self.bytes.saturating_sub(self.used + bytes + END_MARKER_BYTES) {
+            let length = frame::first_frame_bytes(rest);
+            if length
+                > self.file_length.saturating_sub(self.write_offset + bytes + END_MARKER_BYTES)
+            {
                 break;
             }
-            frame::finish_header(rest, self.salt, (self.used + bytes) as u64, self.synced as u32);
+            frame::finish_header(
+                rest,
+                self.salt,
+                (self.write_offset + bytes) as u64,
+                self.synced_offset as u32,
+            );
             frames += 1;
             bytes += length;
         }
@@ -146,13 +162,13 @@ impl Segment {
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
-        self.used += bytes.len();
+        self.write_offset += bytes.len();
         Ok(())
     }
 
     /// Makes all written frames durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
-        if self.synced < self.used {
+        if self.synced_offset < self.write_offset {
             system::sync_data(&self.file)?;
             // A deleted or moved file syncs without an error, but the next start would not find it.
             if self.is_gone() {
@@ -160,7 +176,7 @@ impl Segment {
                     "it was deleted or moved; `quorumor backup` can still save the data",
                 ));
             }
-            self.synced = self.used;
+            self.synced_offset = self.write_offset;
         }
         Ok(())
     }
@@ -186,34 +202,44 @@ impl Segment {
     /// Writes the end marker, truncates any large unused space, and syncs. Returns the new length. All records must
     /// already be synced, because the marker declares them so.
     pub(super) fn finalize(&mut self, kind: Kind) -> io::Result<usize> {
-        assert_eq!(self.synced, self.used, "records must be synced before the end marker");
-        let end = frame::encode_frame(kind, &[], self.salt, self.used as u64, self.synced as u32);
-        self.append(&end)?;
-        if self.bytes - self.used > self.bytes / TRUNCATION_DIVISOR {
-            self.file.set_len(self.used as u64)?;
-            self.bytes = self.used;
+        assert_eq!(
+            self.synced_offset, self.write_offset,
+            "records must be synced before the end marker"
+        );
+        let end_marker = frame::encode_frame(
+            kind,
+            &[],
+            self.salt,
+            self.write_offset as u64,
+            self.synced_offset as u32,
+        );
+        self.append(&end_marker)?;
+        if self.file_length - self.write_offset > self.file_length / TRUNCATION_DIVISOR {
+            self.file.set_len(self.write_offset as u64)?;
+            self.file_length = self.write_offset;
         }
         self.sync()?;
-        Ok(self.bytes)
+        Ok(self.file_length)
     }
 }
 
-/// Writes the header, fills the file with zeros up to `bytes` and syncs it. Leaves the file position after the header.
+/// Writes the header, fills the file with zeros up to `file_length` and syncs it. Leaves the file position after the header.
 fn preallocate(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result<()> {
     let header = header.encode();
     file.write_all(&header)?;
     let zeros = vec![0; ZERO_BLOCK_BYTES.min(bytes)];
-    let mut left = bytes.saturating_sub(header.len());
-    let (mut unsynced, mut bytes_per_sync) = (0, ZERO_BLOCK_BYTES.max(bytes / PREALLOCATION_SYNCS));
-    while left > 0 {
-        let block = zeros.get(..left).unwrap_or(&zeros);
+    let mut remaining_bytes = bytes.saturating_sub(header.len());
+    let (mut unsynced_bytes, mut bytes_per_sync) =
+        (0, ZERO_BLOCK_BYTES.max(bytes / PREALLOCATION_SYNCS));
+    while remaining_bytes > 0 {
+        let block = zeros.get(..remaining_bytes).unwrap_or(&zeros);
         file.write_all(block)?;
-        left -= block.len();
-        unsynced += block.len();
-        if unsynced >= bytes_per_sync {
+        remaining_bytes -= block.len();
+        unsynced_bytes += block.len();
+        if unsynced_bytes >= bytes_per_sync {
             let began = Instant::now();
             system::sync_data(file)?;
-            unsynced = 0;
+            unsynced_bytes = 0;
             if began.elapsed() >= SLOW_SYNC {
                 bytes_per_sync *= 2;
             }
@@ -228,9 +254,9 @@ fn preallocate(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
     /// With an end marker.
-    Ended(Kind),
+    Marker(Kind),
     /// With zeros, or the end of the file.
-    Open,
+    Unmarked,
     /// With invalid bytes that no later frame declares synced.
     Torn,
     /// With an unreadable record that had been synced.
@@ -240,7 +266,7 @@ pub(super) enum Ending {
 /// The result of [`scan`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Scan {
-    pub(super) frames: u64,
+    pub(super) record_count: u64,
     /// The offset after the last valid frame, including any end marker.
     pub(super) end_offset: usize,
     pub(super) ending: Ending,
@@ -252,19 +278,19 @@ pub(super) fn scan<E>(
     salt: Salt,
     mut visit: impl FnMut(usize, &[u8]) -> Result<(), E>,
 ) -> Result<Scan, E> {
-    let (mut offset, mut frames) = (FILE_HEADER_BYTES, 0);
+    let (mut offset, mut record_count) = (FILE_HEADER_BYTES, 0);
     let ending = loop {
         match frame::read_at(file, salt, offset) {
             FrameAtOffset::Frame(Kind::Data, payload) => {
                 visit(offset, payload)?;
                 offset += FRAME_HEADER_BYTES + payload.len();
-                frames += 1;
+                record_count += 1;
             }
             FrameAtOffset::Frame(kind @ (Kind::Rotated | Kind::Closed), _) => {
                 offset += FRAME_HEADER_BYTES;
-                break Ending::Ended(kind);
+                break Ending::Marker(kind);
             }
-            FrameAtOffset::Frame(Kind::Footer | Kind::About, _) => {
+            FrameAtOffset::Frame(Kind::Footer | Kind::Metadata, _) => {
                 break Ending::Damaged("invalid record type for a segment");
             }
             FrameAtOffset::End => {
@@ -273,7 +299,7 @@ pub(super) fn scan<E>(
             FrameAtOffset::Bad(what) => break classify_tail(file, salt, offset, what),
         }
     };
-    Ok(Scan { frames, end_offset: offset, ending })
+    Ok(Scan { record_count, end_offset: offset, ending })
 }
 
 /// Whether a segment whose records stop at `records_end` without an end marker was truncated from outside, as by an
@@ -291,11 +317,11 @@ pub(super) fn is_truncated(file: &[u8], header: &FileHeader, records_end: usize)
 fn classify_tail(file: &[u8], salt: Salt, offset: usize, what: &'static str) -> Ending {
     let rest = file.get(offset..).unwrap_or_default();
     if is_zero(rest) {
-        return Ending::Open;
+        return Ending::Unmarked;
     }
     // If a later frame says that the file was synced beyond this offset, a durable record is lost.
     let later_frame =
-        frame::find_header(file, salt, offset + 1, |header| header.synced as usize > offset);
+        frame::find_header(file, salt, offset + 1, |header| header.synced_offset as usize > offset);
     if later_frame.is_some() { Ending::Damaged(what) } else { Ending::Torn }
 }
 

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use crc32c::crc32c;
 
 use super::directory::{
-    create_private, file_names, set_aside, sync_directory, with_new_suffix, write_required_segment,
+    create_private, file_names, set_aside, sync_directory, temporary_path, write_required_segment,
 };
 use super::error::{Rejected, Stopped, StorageError};
 use super::frame::{
@@ -44,7 +44,7 @@ const SYNC_EVERY_BYTES: u64 = 1 << 20;
 pub struct SnapshotWriter {
     journal: Journal,
     path: PathBuf,
-    temporary: PathBuf,
+    temporary_path: PathBuf,
     file: File,
     number: u64,
     salt: Salt,
@@ -55,9 +55,9 @@ pub struct SnapshotWriter {
     /// The file offset of the buffer's start.
     offset: u64,
     /// The file offset up to which the file is synced.
-    synced: u64,
+    synced_offset: u64,
     /// The number of pieces written. Each is stored as one frame.
-    frames: u64,
+    piece_count: u64,
     has_final_name: bool,
 }
 
@@ -80,10 +80,10 @@ impl SnapshotWriter {
     ) -> Result<Self, StorageError> {
         let directory = journal.directory();
         let path = snapshot_path(directory.path(), number);
-        let temporary = with_new_suffix(&path);
+        let temporary = temporary_path(&path);
         let kind = FileKind::Snapshot;
         let header =
-            FileHeader { kind, directory: directory.id(), number, after_gap: false, length: 0 };
+            FileHeader { kind, directory_id: directory.id(), number, after_gap: false, length: 0 };
         let file = create_private(&temporary)?;
         let mut buffer = Vec::with_capacity(BUFFER_BYTES);
         buffer.extend(header.encode());
@@ -91,15 +91,15 @@ impl SnapshotWriter {
         Ok(Self {
             journal,
             path,
-            temporary,
+            temporary_path: temporary,
             file,
             number,
             salt,
             gap_count,
             buffer,
             offset: 0,
-            synced: 0,
-            frames: 0,
+            synced_offset: 0,
+            piece_count: 0,
             has_final_name: false,
         })
     }
@@ -113,7 +113,7 @@ impl SnapshotWriter {
     /// If the piece is longer than [`PAYLOAD_BYTES_MAX`](super::PAYLOAD_BYTES_MAX).
     pub fn write(&mut self, piece: &[u8]) -> Result<(), StorageError> {
         self.push(Kind::Data, piece);
-        self.frames += 1;
+        self.piece_count += 1;
         if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -126,41 +126,41 @@ impl SnapshotWriter {
     pub fn finish(mut self) -> Result<Snapshot, StorageError> {
         self.flush()?;
         self.journal.sync_without_new_gap(self.journal.appended(), self.gap_count)?;
-        let footer = [self.frames.to_le_bytes(), self.offset.to_le_bytes()].concat();
+        let footer = [self.piece_count.to_le_bytes(), self.offset.to_le_bytes()].concat();
         self.push(Kind::Footer, &footer);
         self.flush()?;
         system::sync_all(&self.file)
-            .map_err(|source| StorageError::io("sync", &self.temporary, source))?;
-        crate::system::rename(&self.temporary, &self.path)
+            .map_err(|source| StorageError::io("sync", &self.temporary_path, source))?;
+        crate::system::rename(&self.temporary_path, &self.path)
             .map_err(|source| StorageError::io("rename", &self.path, source))?;
         self.has_final_name = true;
         sync_directory(self.journal.directory().path())?;
         self.journal.install_snapshot(self.number, self.offset, self.gap_count)?;
-        Ok(Snapshot { number: self.number, frames: self.frames, bytes: self.offset })
+        Ok(Snapshot { number: self.number, frames: self.piece_count, bytes: self.offset })
     }
 
     /// Appends a frame to the buffer.
     fn push(&mut self, kind: Kind, payload: &[u8]) {
-        let begin = self.buffer.len();
+        let frame_start = self.buffer.len();
         frame::push(&mut self.buffer, kind, payload, crc32c(payload));
-        let offset = self.offset + begin as u64;
-        let frame = self.buffer.get_mut(begin..).unwrap_or_default();
+        let offset = self.offset + frame_start as u64;
+        let frame = self.buffer.get_mut(frame_start..).unwrap_or_default();
         // Only a segment's frames record a synced offset.
-        let synced = 0;
-        frame::finish_header(frame, self.salt, offset, synced);
+        let synced_offset = 0;
+        frame::finish_header(frame, self.salt, offset, synced_offset);
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
-        let io_error = |source: io::Error| StorageError::io("write", &self.temporary, source);
+        let io_error = |source: io::Error| StorageError::io("write", &self.temporary_path, source);
         self.file.write_all(&self.buffer).map_err(io_error)?;
         self.offset += self.buffer.len() as u64;
-        // `reserved` tracks the disk space that the journal must leave free for the snapshot.
-        self.journal.directory().reserved().add_written(self.buffer.len() as u64);
+        // `snapshot_reserve` tracks the disk space that the journal must leave free for the snapshot.
+        self.journal.directory().snapshot_reserve().add_written(self.buffer.len() as u64);
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES);
-        if self.offset - self.synced >= SYNC_EVERY_BYTES {
+        if self.offset - self.synced_offset >= SYNC_EVERY_BYTES {
             system::sync_data(&self.file).map_err(io_error)?;
-            self.synced = self.offset;
+            self.synced_offset = self.offset;
         }
         Ok(())
     }
@@ -170,7 +170,7 @@ impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if !self.has_final_name {
             // If it cannot be removed now, it is removed at the next start.
-            let _ = fs::remove_file(&self.temporary);
+            let _ = fs::remove_file(&self.temporary_path);
         }
         self.journal.mark_snapshot_ended();
     }
@@ -186,20 +186,20 @@ impl Journal {
     /// created.
     pub fn begin_snapshot(&self) -> Result<SnapshotWriter, StorageError> {
         self.mark_snapshot_running()?;
-        let begun = self.rotate().map_err(StorageError::from).and_then(|(number, gap_count)| {
+        let writer = self.rotate().map_err(StorageError::from).and_then(|(number, gap_count)| {
             let path = self.directory().path();
             let file_length =
                 |name: &String| path.join(name).metadata().map_or(0, |file| file.len());
             let replaced_bytes = replaced_files(path, number)?.keys().map(file_length).sum();
-            self.directory().reserved().set_replaced(replaced_bytes);
+            self.directory().snapshot_reserve().set_replaced(replaced_bytes);
             // From here on, the writer's `Drop` marks the snapshot as ended. An `unguarded` handle does not keep the
             // journal open.
             SnapshotWriter::create(self.unguarded(), number, gap_count)
         });
-        if begun.is_err() {
+        if writer.is_err() {
             self.mark_snapshot_ended();
         }
-        begun
+        writer
     }
 
     /// Syncs all records up to `position`, and waits for that. Fails if the journal has begun to discard records since
@@ -227,7 +227,7 @@ impl Journal {
         // After a *salvage*, a start that skipped damaged records, move the replaced files to a folder for the operator
         // instead of deleting them. The file `journal.blob` names a segment that must exist at a start. Update it
         // first, because that may be one of the moved segments.
-        if self.shared.queue.lock().salvaged {
+        if self.shared.queue.lock().has_damaged_files {
             write_required_segment(path, number)?;
             let names: Vec<&str> = names.keys().map(String::as_str).collect();
             set_aside(path, &names)?;
@@ -241,7 +241,7 @@ impl Journal {
                 self.shared.counters.remove_segment(segment);
             }
         }
-        self.shared.queue.lock().salvaged = false;
+        self.shared.queue.lock().has_damaged_files = false;
         self.report_snapshot_finished(gap_count);
         Ok(())
     }
@@ -263,7 +263,7 @@ fn replaced_files(path: &Path, number: u64) -> Result<BTreeMap<String, Option<u6
 /// The result of reading a snapshot.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotRead {
-    pub(super) frames: u64,
+    pub(super) piece_count: u64,
     pub(super) skipped: Vec<Skipped>,
 }
 
@@ -275,33 +275,33 @@ pub(super) fn header_error(path: &Path, bad: BadHeader) -> StorageError {
             StorageError::Damaged { path, offset: 0, what: "its header has a wrong checksum" }
         }
         BadHeader::Newer(found) => StorageError::NewerFormat { path, found, known: FILE_VERSION },
-        BadHeader::Mixed => StorageError::Mixed { path },
+        BadHeader::WrongFile => StorageError::Mixed { path },
     }
 }
 
-/// Reads snapshot `number` of the data directory whose id is `directory`. Passes each piece to `visit`, and the size of
+/// Reads snapshot `number` of the data directory whose id is `directory_id`. Passes each piece to `visit`, and the size of
 /// its frame to `progress`. With `salvage`, skips unreadable parts and continues.
 pub(super) fn read_snapshot(
     path: &Path,
-    directory: [u8; 16],
+    directory_id: [u8; 16],
     number: u64,
     salvage: bool,
     visit: &mut dyn FnMut(&[u8]) -> Result<(), Rejected>,
     progress: &mut dyn FnMut(u64),
 ) -> Result<SnapshotRead, StorageError> {
     let kind = FileKind::Snapshot;
-    let salt = Salt::new(kind, directory, number);
+    let salt = Salt::new(kind, directory_id, number);
     let file = File::open(path).map_err(|source| StorageError::io("open", path, source))?;
     let io_error = |source| StorageError::io("read", path, source);
     let mut window = Window::new(file);
-    let mut found = SnapshotRead::default();
+    let mut result = SnapshotRead::default();
     let header = window.peek(FILE_HEADER_BYTES).map_err(io_error)?;
-    if let Err(bad) = FileHeader::decode(header, kind, directory, number) {
+    if let Err(bad) = FileHeader::decode(header, kind, directory_id, number) {
         let error = header_error(path, bad);
         if !salvage {
             return Err(error);
         }
-        record_skipped(&mut found.skipped, path, 0, error.to_string());
+        record_skipped(&mut result.skipped, path, 0, error.to_string());
     }
     window.skip(FILE_HEADER_BYTES);
     loop {
@@ -312,9 +312,9 @@ pub(super) fn read_snapshot(
                 let visited = visit(frame.get(FRAME_HEADER_BYTES..).unwrap_or_default());
                 window.skip(length);
                 match visited {
-                    Ok(()) => found.frames += 1,
+                    Ok(()) => result.piece_count += 1,
                     Err(reason) if salvage => {
-                        record_skipped(&mut found.skipped, path, offset, reason.to_string());
+                        record_skipped(&mut result.skipped, path, offset, reason.to_string());
                     }
                     Err(reason) => {
                         let path = path.to_owned();
@@ -324,9 +324,9 @@ pub(super) fn read_snapshot(
                 progress(length as u64);
             }
             Item::Footer { frames, bytes }
-                if salvage || (frames, bytes) == (found.frames, offset) =>
+                if salvage || (frames, bytes) == (result.piece_count, offset) =>
             {
-                return Ok(found);
+                return Ok(result);
             }
             Item::Footer { .. } => {
                 let what = "the record count does not match the snapshot's trailer";
@@ -336,9 +336,9 @@ pub(super) fn read_snapshot(
                 return Err(StorageError::Damaged { path: path.to_owned(), offset, what });
             }
             Item::Bad(what) => {
-                record_skipped(&mut found.skipped, path, offset, what.to_owned());
+                record_skipped(&mut result.skipped, path, offset, what.to_owned());
                 if !skip_to_next_frame(&mut window, salt).map_err(io_error)? {
-                    return Ok(found);
+                    return Ok(result);
                 }
             }
         }

@@ -25,11 +25,11 @@ use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::directory::{JournalClaim, write_required_segment};
+use super::directory::{JournalLease, write_required_segment};
 use super::error::{Stopped, StorageError, is_out_of_space};
 use super::frame::{self, Kind};
 use super::journal::{
-    JournalOptions, OnDurable, Position, Queue, Shared, State, Sync, WRITE_BATCH_BYTES, Waiting,
+    JournalOptions, OnDurable, Position, Queue, Shared, State, Sync, WRITE_BATCH_BYTES, WriterSleep,
 };
 use super::prepare::{Preparer, segment_length};
 use super::recovery::SEGMENT_BYTES_MAX;
@@ -43,7 +43,7 @@ const WRITE_BATCH_WINDOW: Duration = Duration::from_millis(10);
 /// How often a full disk is checked for free space.
 const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The next segment is preallocated once this fraction of the current one is used, early enough to be ready in time.
-const PREPARE_AT_USED: f64 = 0.25;
+const PREALLOCATE_AT_FILL: f64 = 0.25;
 /// A written buffer up to this size goes back to the queue, which reuses it for new records.
 const SPARE_BYTES_MAX: usize = 2 << 20;
 
@@ -78,8 +78,8 @@ struct Work {
 struct Writer {
     shared: Arc<Shared>,
     /// Keeps a second journal from being opened in the directory while this thread runs.
-    _claim: JournalClaim,
-    sync: Sync,
+    _lease: JournalLease,
+    sync_policy: Sync,
     segment_bytes: usize,
     on_durable: OnDurable,
     /// Preallocates the next segment in the background.
@@ -93,15 +93,15 @@ struct Writer {
     /// Whether there is a gap, and no snapshot that began after it is complete.
     has_gap: bool,
     /// The position (sequence number) of the last record that was written to a segment or is known to be discarded.
-    written: u64,
+    written_position: u64,
     /// The position of the last record that was synced.
-    synced: u64,
+    synced_position: u64,
     /// The time of the oldest write that is not synced.
-    dirty_since: Option<Instant>,
+    unsynced_since: Option<Instant>,
     /// With `Sync::Interval`, until when the thread collects records before it writes them.
     batch_until: Option<Instant>,
     /// When to check for free space again.
-    retry_at: Option<Instant>,
+    space_check_at: Option<Instant>,
 }
 
 /// Creates the first segment and starts the thread.
@@ -109,15 +109,15 @@ pub(super) fn start(
     shared: Arc<Shared>,
     options: JournalOptions,
     next_segment_number: u64,
-    claim: JournalClaim,
+    lease: JournalLease,
 ) -> Result<JoinHandle<()>, StorageError> {
     let segment_bytes = options.segment_bytes.clamp(SEGMENT_OVERHEAD_BYTES, SEGMENT_BYTES_MAX);
     let directory = shared.directory.clone();
     let mut writer = Writer {
         preparer: Preparer::start(directory.clone(), segment_bytes)?,
         shared,
-        _claim: claim,
-        sync: options.sync,
+        _lease: lease,
+        sync_policy: options.sync,
         segment_bytes,
         on_durable: options.on_durable,
         segment: None,
@@ -126,11 +126,11 @@ pub(super) fn start(
         // is complete, recovery must still depend on the old files, and not on the new segment.
         must_update_journal_blob: !options.salvage,
         has_gap: options.salvage,
-        written: 0,
-        synced: 0,
-        dirty_since: None,
+        written_position: 0,
+        synced_position: 0,
+        unsynced_since: None,
         batch_until: None,
-        retry_at: None,
+        space_check_at: None,
     };
     // The records that a salvage has skipped are a gap before the first segment.
     match writer.open_segment(FIRST_SEGMENT_BYTES.min(segment_bytes), options.salvage) {
@@ -138,7 +138,7 @@ pub(super) fn start(
         Ok(()) => {}
         Err(error) if error.is_no_room() => {
             writer.shared.queue.lock().state = State::Full { reason: error.to_string() };
-            writer.retry_at = Some(Instant::now() + SPACE_RETRY_INTERVAL);
+            writer.space_check_at = Some(Instant::now() + SPACE_RETRY_INTERVAL);
         }
         Err(error) => return Err(error),
     }
@@ -188,25 +188,25 @@ impl Writer {
             if let Some(work) = self.take_due_work(&mut queue, now) {
                 return work;
             }
-            queue.waiting = if queue.chunks.is_empty() && self.batch_until.is_none() {
-                Waiting::ForRecord
+            queue.sleep = if queue.chunks.is_empty() && self.batch_until.is_none() {
+                WriterSleep::UntilRecord
             } else {
-                Waiting::ForBatch
+                WriterSleep::UntilBatch
             };
             let sync_at = self.next_sync_at();
-            match [self.batch_until, sync_at, self.retry_at].into_iter().flatten().min() {
-                Some(until) => queue = shared.work.wait_until(queue, until),
-                None => queue = shared.work.wait(queue),
+            match [self.batch_until, sync_at, self.space_check_at].into_iter().flatten().min() {
+                Some(until) => queue = shared.work_arrived.wait_until(queue, until),
+                None => queue = shared.work_arrived.wait(queue),
             }
-            queue.waiting = Waiting::No;
+            queue.sleep = WriterSleep::Awake;
         }
     }
 
     /// Returns when the unsynced records must be synced, if there are any.
     fn next_sync_at(&self) -> Option<Instant> {
-        match self.sync {
-            Sync::Always => self.dirty_since,
-            Sync::Interval(interval) => self.dirty_since.map(|since| since + interval),
+        match self.sync_policy {
+            Sync::Always => self.unsynced_since,
+            Sync::Interval(interval) => self.unsynced_since.map(|since| since + interval),
         }
     }
 
@@ -216,30 +216,31 @@ impl Writer {
         if queue.chunks.is_empty() {
             self.batch_until = self.batch_until.filter(|until| now < *until);
         }
-        let is_write_due = match self.sync {
+        let is_write_due = match self.sync_policy {
             _ if queue.chunks.is_empty() => false,
             Sync::Always => true,
             Sync::Interval(_) => {
                 let until = *self.batch_until.get_or_insert(now + WRITE_BATCH_WINDOW);
-                now >= until || queue.bytes >= WRITE_BATCH_BYTES
+                now >= until || queue.pending_bytes >= WRITE_BATCH_BYTES
             }
         };
         let is_requested = queue.must_close
             || queue.must_rotate
-            || queue.sync_now
+            || queue.must_sync
             || queue.snapshot_done_at_gap_count.is_some();
-        let is_retry_due = self.retry_at.is_some_and(|at| now >= at);
+        let is_retry_due = self.space_check_at.is_some_and(|at| now >= at);
         if !(is_sync_due || is_write_due || is_requested || is_retry_due) {
             return None;
         }
         // Set the next `batch_until` now. The thread then wakes up by its own timer, so that under steady load no
         // append has to wake it.
-        self.batch_until = matches!(self.sync, Sync::Interval(_)).then(|| now + WRITE_BATCH_WINDOW);
-        let sync_now = std::mem::take(&mut queue.sync_now);
+        self.batch_until =
+            matches!(self.sync_policy, Sync::Interval(_)).then(|| now + WRITE_BATCH_WINDOW);
+        let sync_now = std::mem::take(&mut queue.must_sync);
         Some(Work {
             chunks: std::mem::take(&mut queue.chunks),
-            bytes: queue.bytes,
-            must_sync: is_sync_due || sync_now || self.sync == Sync::Always,
+            bytes: queue.pending_bytes,
+            must_sync: is_sync_due || sync_now || self.sync_policy == Sync::Always,
             must_rotate: std::mem::take(&mut queue.must_rotate),
             snapshot_done_at_gap_count: queue.snapshot_done_at_gap_count,
             must_close: queue.must_close,
@@ -249,7 +250,7 @@ impl Writer {
     // --- working --------------------------------------------------------------------------------
 
     fn perform(&mut self, mut work: Work) {
-        if self.retry_at.is_some_and(|at| Instant::now() >= at) {
+        if self.space_check_at.is_some_and(|at| Instant::now() >= at) {
             self.retry_after_full();
         }
         if self.segment.is_some() {
@@ -272,10 +273,10 @@ impl Writer {
             self.close();
         }
         let mut queue = self.shared.queue.lock();
-        queue.bytes = queue.bytes.saturating_sub(work.bytes);
+        queue.pending_bytes = queue.pending_bytes.saturating_sub(work.bytes);
         if let Some(mut spare) = work.chunks.pop().filter(|it| it.capacity() <= SPARE_BYTES_MAX) {
             spare.clear();
-            queue.spare = spare;
+            queue.spare_chunk = spare;
         }
     }
 
@@ -287,20 +288,22 @@ impl Writer {
                 let Some(segment) = &mut self.segment else { return Ok(()) };
                 let (frames, bytes) = match segment.write(rest) {
                     Ok(done) => done,
-                    Err(error) => return Err(self.write_failed(&error)),
+                    Err(error) => return Err(self.on_write_error(&error)),
                 };
                 if frames > 0 {
-                    self.written += frames;
-                    self.dirty_since.get_or_insert_with(Instant::now);
+                    self.written_position += frames;
+                    self.unsynced_since.get_or_insert_with(Instant::now);
                     self.shared.counters.record_write(frames, bytes);
-                    if segment.used() as f64 >= PREPARE_AT_USED * segment.bytes as f64 {
+                    if segment.write_offset() as f64
+                        >= PREALLOCATE_AT_FILL * segment.file_length as f64
+                    {
                         self.preparer.request(segment.number + 1);
                     }
                 }
                 rest = rest.get_mut(bytes..).unwrap_or_default();
                 if !rest.is_empty() {
-                    let purpose = if self.has_gap { Purpose::CatchingUp } else { Purpose::Records };
-                    self.rotate(frame::pushed_bytes(rest), purpose)?;
+                    let purpose = if self.has_gap { Purpose::AfterGap } else { Purpose::Records };
+                    self.rotate(frame::first_frame_bytes(rest), purpose)?;
                 }
             }
         }
@@ -309,7 +312,7 @@ impl Writer {
 
     /// Handles a failed write to a segment. A preallocated file can run out of space only on a copy-on-write file
     /// system.
-    fn write_failed(&mut self, error: &io::Error) -> JournalWriteFailure {
+    fn on_write_error(&mut self, error: &io::Error) -> JournalWriteFailure {
         let Some(mut segment) = self.segment.take() else {
             return JournalWriteFailure::Failed(error.to_string());
         };
@@ -317,10 +320,10 @@ impl Writer {
         if !is_out_of_space(error.kind()) {
             return JournalWriteFailure::Failed(text);
         }
-        // The failed call may have written some of its records, which `written` does not count. So the segment gets no
+        // The failed call may have written some of its records, which `written_position` does not count. So the segment gets no
         // end marker, and the next one starts after a gap. The records of earlier calls are still synced.
         self.next_segment_number = segment.number + 1;
-        if self.dirty_since.take().is_some() {
+        if self.unsynced_since.take().is_some() {
             if let Err(error) = segment.sync() {
                 return JournalWriteFailure::Failed(format!(
                     "cannot sync {}: {error}",
@@ -334,7 +337,7 @@ impl Writer {
 
     fn sync(&mut self) -> Result<(), JournalWriteFailure> {
         let Some(segment) = &mut self.segment else { return Ok(()) };
-        if self.dirty_since.take().is_none() {
+        if self.unsynced_since.take().is_none() {
             return Ok(());
         }
         let began = Instant::now();
@@ -348,16 +351,16 @@ impl Writer {
 
     /// Publishes the synced position, which counts as durable unless there is a gap.
     fn publish_synced(&mut self) {
-        self.synced = self.written;
-        // Unlike `shared.durable`, `shared.synced` advances even after a gap. The snapshot that ends the gap waits for
+        self.synced_position = self.written_position;
+        // Unlike `shared.durable_position`, `shared.synced_position` advances even after a gap. The snapshot that ends the gap waits for
         // it.
-        self.shared.synced.store(self.synced, Ordering::Release);
+        self.shared.synced_position.store(self.synced_position, Ordering::Release);
         if !self.has_gap {
-            self.shared.durable.store(self.synced, Ordering::Release);
+            self.shared.durable_position.store(self.synced_position, Ordering::Release);
         }
-        self.shared.changed.notify(usize::MAX);
+        self.shared.progress_changed.notify(usize::MAX);
         if !self.has_gap {
-            (self.on_durable)(Position(self.synced));
+            (self.on_durable)(Position(self.synced_position));
         }
     }
 
@@ -374,7 +377,7 @@ impl Writer {
             ))
         })?;
         self.shared.counters.set_segment_length(segment.number, final_length);
-        self.shared.counters.set_segment_length(next.number, next.bytes);
+        self.shared.counters.set_segment_length(next.number, next.file_length);
         self.segment = Some(next);
         self.shared.segment_begun.notify(usize::MAX);
         Ok(())
@@ -386,7 +389,7 @@ impl Writer {
             Some(segment) if segment.is_empty() => Ok(()),
             _ => self.rotate(0, Purpose::Snapshot),
         };
-        let refused = match rotated {
+        let refusal = match rotated {
             Ok(()) => None,
             // Only the snapshot fails, because the current segment still has room.
             Err(JournalWriteFailure::NoRoom(reason)) => Some(Stopped::Full { reason }),
@@ -397,7 +400,7 @@ impl Writer {
         };
         let number = self.segment.as_ref().map(|segment| segment.number);
         let mut queue = self.shared.queue.lock();
-        let answer = match (&queue.state, refused, number) {
+        let answer = match (&queue.state, refusal, number) {
             (State::Full { reason }, ..) => Err(Stopped::Full { reason: reason.clone() }),
             (State::Failed { reason }, ..) => Err(Stopped::Failed { reason: reason.clone() }),
             (_, Some(stopped), _) => Err(stopped),
@@ -415,7 +418,7 @@ impl Writer {
     fn open_segment(&mut self, bytes: usize, after_gap: bool) -> Result<(), StorageError> {
         let directory = &self.shared.directory;
         let segment = Segment::create(directory, self.next_segment_number, bytes, after_gap)?;
-        self.shared.counters.set_segment_length(segment.number, segment.bytes);
+        self.shared.counters.set_segment_length(segment.number, segment.file_length);
         if self.must_update_journal_blob {
             write_required_segment(directory.path(), self.next_segment_number)?;
             self.must_update_journal_blob = false;
@@ -442,25 +445,25 @@ impl Writer {
                 }
             }
         }
-        self.dirty_since = None;
+        self.unsynced_since = None;
         self.batch_until = None;
         self.preparer.discard();
-        let (state, retry_at) = match failure {
+        let (state, space_check_at) = match failure {
             JournalWriteFailure::NoRoom(reason) => {
                 (State::Full { reason }, Some(Instant::now() + SPACE_RETRY_INTERVAL))
             }
             JournalWriteFailure::Failed(reason) => (State::Failed { reason }, None),
         };
         self.has_gap = true;
-        self.retry_at = retry_at;
+        self.space_check_at = space_check_at;
         let mut queue = self.shared.queue.lock();
         queue.chunks.clear();
-        queue.bytes = 0;
+        queue.pending_bytes = 0;
         queue.gap_count += 1;
         queue.state = state;
         // Count all records after the last written one as discarded. The queue's lock keeps new ones out meanwhile.
-        self.shared.counters.record_discard(queue.appended - self.written);
-        self.written = queue.appended;
+        self.shared.counters.record_discard(queue.appended_count - self.written_position);
+        self.written_position = queue.appended_count;
         drop(queue);
         self.shared.notify_state();
     }
@@ -473,14 +476,14 @@ impl Writer {
     /// while a segment is open.
     fn retry_after_full(&mut self) {
         let shared = Arc::clone(&self.shared);
-        // While the disk is full, an append advances `appended`, but its record is discarded.
-        let has_discarded_since = |written: u64| shared.queue.lock().appended != written;
-        let after_gap = self.has_gap || has_discarded_since(self.written);
+        // While the disk is full, an append advances `appended_count`, but its record is discarded.
+        let has_discarded_since = |written: u64| shared.queue.lock().appended_count != written;
+        let after_gap = self.has_gap || has_discarded_since(self.written_position);
         let (bytes_min, usual) = (SEGMENT_OVERHEAD_BYTES, self.segment_bytes);
         let length = segment_length(
             &shared.directory,
             self.next_segment_number,
-            Purpose::CatchingUp,
+            Purpose::AfterGap,
             bytes_min,
             usual,
         );
@@ -494,7 +497,7 @@ impl Writer {
         match opened {
             Ok(()) => {}
             Err(error) if error.is_no_room() => {
-                self.retry_at = Some(Instant::now() + SPACE_RETRY_INTERVAL);
+                self.space_check_at = Some(Instant::now() + SPACE_RETRY_INTERVAL);
                 return;
             }
             Err(error) => {
@@ -503,20 +506,20 @@ impl Writer {
             }
         }
         let mut queue = self.shared.queue.lock();
-        if !after_gap && queue.appended != self.written {
+        if !after_gap && queue.appended_count != self.written_position {
             // The segment was created as having no gap before it, but a record was discarded meanwhile. Retry at once,
             // which creates it again with `after_gap` set.
             drop(queue);
             self.segment = None;
             self.has_gap = true;
-            self.retry_at = Some(Instant::now());
+            self.space_check_at = Some(Instant::now());
             return;
         }
-        self.retry_at = None;
+        self.space_check_at = None;
         self.has_gap = after_gap;
-        self.written = queue.appended;
-        self.synced = self.written;
-        self.shared.synced.store(self.synced, Ordering::Release);
+        self.written_position = queue.appended_count;
+        self.synced_position = self.written_position;
+        self.shared.synced_position.store(self.synced_position, Ordering::Release);
         queue.state = if after_gap { State::CatchingUp } else { State::Open };
         drop(queue);
         self.shared.notify_state();
@@ -528,16 +531,16 @@ impl Writer {
     fn on_snapshot_finished(&mut self, gap_count: u64) {
         let mut queue = self.shared.queue.lock();
         queue.snapshot_done_at_gap_count = None;
-        let caught_up = queue.state == State::CatchingUp && queue.gap_count == gap_count;
-        if caught_up {
+        let has_closed_gap = queue.state == State::CatchingUp && queue.gap_count == gap_count;
+        if has_closed_gap {
             queue.state = State::Open;
             self.has_gap = false;
-            self.shared.durable.store(self.synced, Ordering::Release);
+            self.shared.durable_position.store(self.synced_position, Ordering::Release);
         }
         drop(queue);
         self.shared.notify_state();
-        if caught_up {
-            (self.on_durable)(Position(self.synced));
+        if has_closed_gap {
+            (self.on_durable)(Position(self.synced_position));
         }
     }
 
@@ -557,9 +560,10 @@ impl Writer {
             _ => queue.state = State::Closed,
         }
         // Also fail the records and the rotation request that arrived after the last batch was taken.
-        let late: usize = queue.chunks.drain(..).map(|chunk| frames_in(&chunk)).sum();
-        self.shared.counters.record_discard(late as u64);
-        queue.bytes = 0;
+        let dropped_record_count: usize =
+            queue.chunks.drain(..).map(|chunk| frames_in(&chunk)).sum();
+        self.shared.counters.record_discard(dropped_record_count as u64);
+        queue.pending_bytes = 0;
         queue.rotation_result = Some(Err(Stopped::Closed));
         drop(queue);
         self.shared.notify_state();
@@ -572,7 +576,7 @@ fn frames_in(chunk: &[u8]) -> usize {
     let mut rest = chunk;
     let mut frames = 0;
     while !rest.is_empty() {
-        rest = rest.get(frame::pushed_bytes(rest)..).unwrap_or_default();
+        rest = rest.get(frame::first_frame_bytes(rest)..).unwrap_or_default();
         frames += 1;
     }
     frames

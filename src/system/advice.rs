@@ -29,10 +29,11 @@ pub(crate) const NO_NETWORK_REMEDY: &str = for_this_system(
 );
 
 /// The command that shows the routes.
-pub(crate) const ROUTES: &str = for_this_system("`ip route`", "`netstat -rn`", "`route print`");
+pub(crate) const SHOW_ROUTES: &str =
+    for_this_system("`ip route`", "`netstat -rn`", "`route print`");
 
 /// The command that shows which programs listen.
-pub(crate) const LISTENERS: &str =
+pub(crate) const SHOW_LISTENERS: &str =
     for_this_system("`ss -lpn` as root", "`sudo lsof -nPi`", "`netstat -abn` as administrator");
 
 /// The names of Python 3, best first. On Windows, `python3` is often only a link to the Store.
@@ -63,7 +64,7 @@ pub(crate) fn quoted(argument: &str) -> String {
 }
 
 /// Describes, for an error message, a file whose permission bits `mode` let other accounts access it.
-pub(crate) fn exposure(mode: u32) -> String {
+pub(crate) fn describe_exposure(mode: u32) -> String {
     if cfg!(windows) {
         "open to other accounts".to_owned()
     } else {
@@ -109,7 +110,7 @@ pub(crate) fn remedy_for_send_error(error: &io::Error) -> &'static str {
 }
 
 /// How to make the node's account the owner of a directory.
-pub(crate) fn take_over(path: &Path) -> String {
+pub(crate) fn change_owner(path: &Path) -> String {
     format!(
         "{} {} to the node's account",
         for_this_system("`chown -R`", "`chown -R`", "grant"),
@@ -119,33 +120,34 @@ pub(crate) fn take_over(path: &Path) -> String {
 
 /// A firewall whose rules name programs, rather than ports as on Linux.
 pub(crate) struct ProgramFirewall {
-    /// A command, as program and arguments, whose output contains `admitted`, ignoring case, once this program is
+    /// A command, as program and arguments, whose output contains `program_path`, ignoring case, once this program is
     /// allowed.
     pub(crate) query: (&'static str, &'static [&'static str]),
     /// The text to look for in the query's output: the program's path.
-    pub(crate) admitted: String,
+    pub(crate) program_path: String,
     /// The command that allows the program.
-    pub(crate) fix: String,
+    pub(crate) allow_command: String,
 }
 
 /// Returns how to query and change the firewall's rule for `program` on Windows or macOS, and `None` elsewhere.
 pub(crate) fn program_firewall(program: &Path) -> Option<ProgramFirewall> {
     const MACOS: &str = "/usr/libexec/ApplicationFirewall/socketfilterfw";
-    let admitted = program.to_string_lossy().into_owned();
-    let program = quoted(&admitted);
+    let program_path = program.to_string_lossy().into_owned();
+    let program = quoted(&program_path);
     if cfg!(windows) {
         let query: &[_] = &["advfirewall", "firewall", "show", "rule", "name=Quorumor", "verbose"];
-        let fix = format!(
+        let allow_command = format!(
             "as administrator, `netsh advfirewall firewall delete rule name=all program={program}`, \
              then `netsh advfirewall firewall add rule name=Quorumor dir=in action=allow \
              remoteip=localsubnet program={program}`"
         );
-        return Some(ProgramFirewall { query: ("netsh", query), admitted, fix });
+        return Some(ProgramFirewall { query: ("netsh", query), program_path, allow_command });
     }
-    let fix = format!("`sudo {MACOS} --setblockall off --add {program} --unblockapp {program}`");
+    let allow_command =
+        format!("`sudo {MACOS} --setblockall off --add {program} --unblockapp {program}`");
     cfg!(target_os = "macos").then_some(ProgramFirewall {
         query: (MACOS, &["--getglobalstate", "--listapps"]),
-        admitted,
-        fix,
+        program_path,
+        allow_command,
     })
 }

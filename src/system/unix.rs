@@ -106,9 +106,9 @@ pub(crate) fn locked_out_owner(file: &Path) -> Option<(PathBuf, String)> {
     }
     // Some file systems give every file the same owner, so that root locks nobody out. Create a file to find out.
     let directory = if existing == file { existing.parent()? } else { existing };
-    let probe = directory.join(format!(".quorumor-owner-{}", std::process::id()));
-    let created = create_secret(&probe).ok()?.metadata();
-    fs::remove_file(&probe).ok()?;
+    let test_file = directory.join(format!(".quorumor-owner-{}", std::process::id()));
+    let created = create_secret(&test_file).ok()?.metadata();
+    fs::remove_file(&test_file).ok()?;
     (created.ok()?.uid() != metadata.uid())
         .then(|| (directory.to_owned(), account_name(metadata.uid())))
 }

@@ -90,7 +90,7 @@ impl HttpAccess {
         is_local: impl Fn() -> bool,
     ) -> Result<(), Denial> {
         let is_safe_host = match request.headers().get(HOST) {
-            Some(host) => host.to_str().is_ok_and(is_direct_host),
+            Some(host) => host.to_str().is_ok_and(is_rebinding_safe_host),
             // Browsers always send the header, and HTTP/1.1 requires it.
             None => request.version() == Version::HTTP_10,
         };
@@ -136,7 +136,7 @@ fn password_in(header: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Whether a `Host` header is an IP address or `localhost`, with or without a port.
-fn is_direct_host(host: &str) -> bool {
+fn is_rebinding_safe_host(host: &str) -> bool {
     let without_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
     is_address_or_localhost(host)
         || without_port.is_some_and(|(name, _)| is_address_or_localhost(name))
@@ -224,12 +224,12 @@ mod tests {
     fn only_addresses_and_localhost_pass_the_host_check() {
         for host in ["127.0.0.1", "127.0.0.1:7402", "localhost:1", "LOCALHOST", "[::1]:7402", "::1"]
         {
-            assert!(is_direct_host(host), "{host}");
+            assert!(is_rebinding_safe_host(host), "{host}");
         }
         for host in
             ["", "evil.example", "evil.example:7402", "127.0.0.1.evil.example", "localhost.x"]
         {
-            assert!(!is_direct_host(host), "{host}");
+            assert!(!is_rebinding_safe_host(host), "{host}");
         }
     }
 }

@@ -172,9 +172,9 @@ pub(super) async fn restore(node: &Node, caller: &Caller, mut body: Incoming) ->
         return text(StatusCode::CONFLICT, reason);
     };
     let mut restore = node.restore();
-    let uploaded = restore_from_body(&mut restore, caller, &mut body).await;
+    let upload_result = restore_from_body(&mut restore, caller, &mut body).await;
     let counts = restore.counts();
-    let finished = match uploaded {
+    let finished = match upload_result {
         Ok(()) => restore.finish().await.map_err(|error| (status_of(&error), error.to_string())),
         Err(error) => Err(error),
     };

@@ -50,22 +50,22 @@ pub(super) async fn answer(
     let database = database.ok_or_else(|| Failure::new(StatusCode::BAD_REQUEST, reason))?;
     let key = key.map(action::key).transpose()?;
     // Records hold a key's stored name, which encodes its database.
-    let key = key.map(|name| Key::from(&*database.stored(&name)));
+    let key = key.map(|name| Key::from(&*database.stored_key(&name)));
     if clears {
         let unanswered = unanswered_to_json(cluster.clear_conflicts(key).await);
         return Ok(response::json(StatusCode::OK, &json!({ "unanswered": unanswered })));
     }
     let Some(permit) = caller.shared.download_permit() else { return Ok(too_many_downloads()) };
-    let found =
+    let records =
         cluster.conflicts(&RecordsQuery { key, shortens: shorten, ..RecordsQuery::ALL }).await;
     // `dropped` is the highest number of older records that any member has discarded for lack of room.
-    let (dropped, unanswered) = (found.dropped, unanswered_to_json(found.unanswered));
-    let begin = format!(r#"{{"dropped":{dropped},"unanswered":{unanswered},"conflicts":["#);
-    let lines = found.list.into_iter().enumerate();
+    let (dropped, unanswered) = (records.dropped, unanswered_to_json(records.unanswered));
+    let json_prefix = format!(r#"{{"dropped":{dropped},"unanswered":{unanswered},"conflicts":["#);
+    let lines = records.list.into_iter().enumerate();
     let lines = lines.map(|(index, conflict)| {
         format!("{}\n{}", if index == 0 { "" } else { "," }, conflict_to_json(conflict))
     });
-    let chunks = iter::once(begin).chain(lines).chain(["\n]}\n".to_owned()]);
+    let chunks = iter::once(json_prefix).chain(lines).chain(["\n]}\n".to_owned()]);
     let chunks = stream::iter(chunks.map(|chunk| Ok(chunk.into_bytes())));
     Ok(StreamingBody::respond(node, caller, permit, "application/json", chunks))
 }

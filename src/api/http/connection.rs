@@ -76,20 +76,21 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
             }
         };
         // Beyond its own reserve, HTTP may borrow a few of the file descriptors that Redis clients leave unused.
-        let reserved = system::reserved_files() / RESERVED_FILES_DIVISOR;
-        let is_reserve_used = shared.open.load(Ordering::Acquire) >= reserved;
-        let borrowed_file = is_reserve_used.then(ClientFile::take).flatten();
-        let borrowed = if borrowed_file.is_some() {
+        let own_files_max = system::reserved_files() / RESERVED_FILES_DIVISOR;
+        let are_own_files_used = shared.connection_count.load(Ordering::Acquire) >= own_files_max;
+        let borrowed_file = are_own_files_used.then(ClientFile::take).flatten();
+        let borrowed_files_max = if borrowed_file.is_some() {
             system::client_files() / BORROWED_FILES_DIVISOR
         } else {
             0
         };
-        let limit = CONNECTIONS_MAX.min(reserved + borrowed);
-        let permit = HttpPermit::try_acquire(&shared.open, limit)
-            .or_else(|| shared.evict_idle().then(|| HttpPermit::acquire_over_limit(&shared.open)));
+        let limit = CONNECTIONS_MAX.min(own_files_max + borrowed_files_max);
+        let permit = HttpPermit::try_acquire(&shared.connection_count, limit).or_else(|| {
+            shared.evict_idle().then(|| HttpPermit::acquire_over_limit(&shared.connection_count))
+        });
         let Some(permit) = permit else {
             let refusals_max = REFUSALS_MAX.min(limit / CONNECTIONS_PER_REFUSAL);
-            if let Some(permit) = HttpPermit::try_acquire(&shared.refusals, refusals_max) {
+            if let Some(permit) = HttpPermit::try_acquire(&shared.refusal_count, refusals_max) {
                 task::spawn(async move {
                     // Give up on a client that does not read the response.
                     let _ = timeout(REFUSAL_TIME_MAX, refuse(stream, limit)).await;
@@ -105,7 +106,7 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
             serve(node, stream, from, &shared, &lease).await;
             shared.unmark_idle(&lease);
             drop((permit, borrowed_file));
-            shared.changed.notify(usize::MAX);
+            shared.close_signal.notify(usize::MAX);
         });
         // Let the new connection read its request before later connections can evict it as idle.
         task::yield_now().await;
@@ -234,8 +235,8 @@ mod tests {
             // The node has no peers to agree with, so this request waits for its whole timeout.
             let busy = send_get(api.address(), "/agreement?within=1s").await;
             let shared = &api.shared;
-            let open = || shared.open.load(Ordering::Acquire);
-            wait_until(|| open() == 1 && shared.idle.lock().is_empty()).await;
+            let open = || shared.connection_count.load(Ordering::Acquire);
+            wait_until(|| open() == 1 && shared.idle_leases.lock().is_empty()).await;
             let mut idle = Vec::new();
             for _ in 0..CONNECTIONS_MAX + 10 {
                 idle.push(TcpStream::connect(api.address()).await.unwrap());

@@ -69,7 +69,7 @@ async fn change_links(cluster: &Cluster, change: Change) -> Result<(), Failure> 
         fault
     };
     // Fails unless this cluster allows fault injection.
-    cluster.check_faults()?;
+    cluster.check_faults_allowed()?;
 
     let find = |name: &Option<String>| name.as_deref().map(|it| cluster.find(it)).transpose();
     let ids: Vec<_> = cluster.peers().iter().map(|peer| peer.id).collect();

@@ -32,9 +32,9 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
         packet_loss: super::status::packet_loss(node),
         backlog: absence::backlog(node.replicas()),
         orphan_counts: absence::orphan_counts(node.replicas()),
-        shards: node.admin().procedures.shard_counts(),
+        shard_counts: node.admin().procedures.shard_counts(),
         convergence: node.replicas().sampler.metrics(),
-        commands: node.redis().latency.clone(),
+        command_latency: node.redis().latency.clone(),
     }));
     let format = Format::negotiate(headers);
     let mut response =
@@ -51,16 +51,16 @@ struct Scrape {
     backlog: BacklogStatus,
     /// The number of orphans at each member.
     orphan_counts: Vec<MemberOrphans>,
-    shards: ShardCounts,
+    shard_counts: ShardCounts,
     convergence: ConvergenceMetrics,
-    commands: CommandLatency,
+    command_latency: CommandLatency,
 }
 
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut out = MetricWriter(encoder);
         write_gauges(&self.status, &mut out)?;
-        write_shards(self.shards, &mut out)?;
+        write_shards(self.shard_counts, &mut out)?;
         write_absent_members(&self.backlog, &self.orphan_counts, &mut out)?;
         write_counters(&self.status, &mut out)?;
         if let Some(status) = &self.status.storage {
@@ -72,7 +72,8 @@ impl Collector for Scrape {
         out.family("packet_loss_ratio", help, MetricType::Gauge, "peer", peers)?;
         write_convergence(&self.convergence, &mut out)?;
         let help = "Time to answer a Redis command or pipeline, including disk and quorum waits.";
-        let classes = self.commands.classes().map(|(class, seconds)| (class, seconds.clone()));
+        let classes =
+            self.command_latency.classes().map(|(class, seconds)| (class, seconds.clone()));
         out.family("command_duration_seconds", help, MetricType::Histogram, "class", classes)
     }
 }

@@ -153,13 +153,13 @@ impl HttpListener {
     }
 
     /// Lets the dashboard run comparisons.
-    pub(crate) fn offer_comparison(&self, comparer: Comparer) {
-        self.shared.dashboard.comparison.offer(comparer);
+    pub(crate) fn enable_comparison(&self, comparer: Comparer) {
+        self.shared.dashboard.comparison.enable(comparer);
     }
 
     /// Sets the description of this node that `quorumor invite` reads from `/invitation`.
-    pub(crate) fn offer_invitation(&self, member: serde_json::Value) {
-        self.shared.invitation.get_or_init(|| member);
+    pub(crate) fn set_invitation(&self, description: serde_json::Value) {
+        self.shared.invitation.get_or_init(|| description);
     }
 
     /// Completes when `quorumor invite` asks the node to end the invitation that `--create` opened, to free its TCP

@@ -11,8 +11,8 @@ pub(super) async fn answer(node: &Node, query: Option<&str>) -> Response<Body> {
     let mut options = RecoverOptions::default();
     for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
         match part {
-            "to=eventual" => options.to = Some(Mode::Eventual),
-            "to=strong" => options.to = Some(Mode::Strong),
+            "to=eventual" => options.target_mode = Some(Mode::Eventual),
+            "to=strong" => options.target_mode = Some(Mode::Strong),
             "dry-run" => options.dry_run = true,
             "accept-loss" => options.accepts_loss = true,
             _ => {

@@ -128,9 +128,9 @@ fn denial_response(denial: Denial, request: &Request<Incoming>) -> Response<Body
             let mut response = text(StatusCode::UNAUTHORIZED, reason);
             // The dashboard asks for the password itself, and a Basic challenge would make the
             // browser ask as well.
-            let is_script = request.headers().contains_key(header::ORIGIN)
+            let is_from_page_script = request.headers().contains_key(header::ORIGIN)
                 || request.uri().path().starts_with("/dashboard/");
-            let challenge = HeaderValue::from_static(if is_script {
+            let challenge = HeaderValue::from_static(if is_from_page_script {
                 r#"Bearer realm="quorumor""#
             } else {
                 r#"Basic realm="quorumor", charset="UTF-8""#
@@ -161,11 +161,11 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
         "/invitation" if request.method() == Method::POST => {
             // `quorumor invite` replaces the invitation that `--create` has opened, and this signal ends that one. Its
             // task listens for the signal only while it is open, so having a listener means that it was ended now.
-            let ended = caller.shared.invitation_replaced.notify(usize::MAX) > 0;
-            json(StatusCode::OK, &serde_json::json!({ "ended": ended }))
+            let was_open = caller.shared.invitation_replaced.notify(usize::MAX) > 0;
+            json(StatusCode::OK, &serde_json::json!({ "ended": was_open }))
         }
         "/invitation" => match caller.shared.invitation.get() {
-            Some(member) => json(StatusCode::OK, member),
+            Some(description) => json(StatusCode::OK, description),
             None => text(StatusCode::CONFLICT, NO_INVITATION),
         },
         "/conflicts" | "/conflicts/list" | "/conflicts/clear" => {
@@ -253,7 +253,7 @@ fn dismiss(node: &Node, query: Option<&str>) -> Response<Body> {
 }
 
 fn retire(node: &Node, name_or_id: &str) -> Response<Body> {
-    let caution = node.admin().members.split_caution();
+    let caution = node.admin().members.split_warning();
     match node.retire(name_or_id) {
         Ok(member) => {
             let (warning, is_missed) = (node.warning(), node.needs_who_is_gone());

@@ -47,41 +47,41 @@ pub(super) struct Shared {
     /// port.
     pub(super) invitation_replaced: Signal,
     /// The number of open connections. This counter and the next four are incremented by taking a `HttpPermit`.
-    pub(super) open: Arc<AtomicUsize>,
+    pub(super) connection_count: Arc<AtomicUsize>,
     /// The number of the dashboards' event streams and timeline requests.
-    viewers: Arc<AtomicUsize>,
+    viewer_count: Arc<AtomicUsize>,
     /// The number of connections over the limit that are being sent a 503.
-    pub(super) refusals: Arc<AtomicUsize>,
-    downloads: Arc<AtomicUsize>,
-    restores: Arc<AtomicUsize>,
+    pub(super) refusal_count: Arc<AtomicUsize>,
+    download_count: Arc<AtomicUsize>,
+    restore_count: Arc<AtomicUsize>,
     /// The connections that are waiting for a request, longest idle first.
-    pub(super) idle: Mutex<VecDeque<Arc<Lease>>>,
-    closing: AtomicBool,
+    pub(super) idle_leases: Mutex<VecDeque<Arc<Lease>>>,
+    is_closing: AtomicBool,
     /// Notified when the listener starts closing, and when a connection ends.
-    pub(super) changed: Signal,
+    pub(super) close_signal: Signal,
 }
 
 /// The renewable deadline at which a connection is closed.
 #[derive(Debug)]
 pub(super) struct Lease {
-    until: Mutex<Instant>,
+    deadline: Mutex<Instant>,
     /// Notified when the lease is revoked before its deadline.
     revoked: Signal,
 }
 
 impl Lease {
     pub(super) fn new() -> Self {
-        Self { until: Mutex::new(Instant::now() + CONNECTION_TIME_MAX), revoked: Signal::new() }
+        Self { deadline: Mutex::new(Instant::now() + CONNECTION_TIME_MAX), revoked: Signal::new() }
     }
 
     /// Extends the lease after the connection has made progress. Never shortens it.
     pub(super) fn renew(&self) {
-        let mut until = self.until.lock();
-        *until = (*until).max(Instant::now() + STALL_TIME_MAX);
+        let mut deadline = self.deadline.lock();
+        *deadline = (*deadline).max(Instant::now() + STALL_TIME_MAX);
     }
 
     fn revoke(&self) {
-        *self.until.lock() = Instant::now();
+        *self.deadline.lock() = Instant::now();
         self.revoked.notify(usize::MAX);
     }
 
@@ -89,12 +89,12 @@ impl Lease {
     pub(super) async fn expired(&self) {
         loop {
             let revoked = self.revoked.listen();
-            let until = *self.until.lock();
-            if until <= Instant::now() {
+            let deadline = *self.deadline.lock();
+            if deadline <= Instant::now() {
                 return;
             }
             let timer = async {
-                Timer::at(until).await;
+                Timer::at(deadline).await;
             };
             future::or(revoked, timer).await;
         }
@@ -108,64 +108,65 @@ impl Shared {
             dashboard: Dashboard::new(cluster),
             invitation: OnceLock::new(),
             invitation_replaced: Signal::new(),
-            open: Arc::default(),
-            viewers: Arc::default(),
-            refusals: Arc::default(),
-            downloads: Arc::default(),
-            restores: Arc::default(),
-            idle: Mutex::new(VecDeque::new()),
-            closing: AtomicBool::new(false),
-            changed: Signal::new(),
+            connection_count: Arc::default(),
+            viewer_count: Arc::default(),
+            refusal_count: Arc::default(),
+            download_count: Arc::default(),
+            restore_count: Arc::default(),
+            idle_leases: Mutex::new(VecDeque::new()),
+            is_closing: AtomicBool::new(false),
+            close_signal: Signal::new(),
         }
     }
 
     pub(super) fn close(&self) {
-        self.closing.store(true, Ordering::Release);
-        self.changed.notify(usize::MAX);
+        self.is_closing.store(true, Ordering::Release);
+        self.close_signal.notify(usize::MAX);
     }
 
     /// Acquires a permit for a bulk download, such as a backup or the list of orphans.
     pub(super) fn download_permit(&self) -> Option<HttpPermit> {
-        HttpPermit::try_acquire(&self.downloads, DOWNLOADS_MAX)
+        HttpPermit::try_acquire(&self.download_count, DOWNLOADS_MAX)
     }
 
     /// Acquires a permit for a dashboard's event stream or timeline request.
     pub(super) fn viewer_permit(&self) -> Option<HttpPermit> {
-        HttpPermit::try_acquire(&self.viewers, VIEWERS_MAX)
+        HttpPermit::try_acquire(&self.viewer_count, VIEWERS_MAX)
     }
 
     /// Acquires the only permit to restore. Two concurrent restores would only interfere with each other.
     pub(super) fn restore_permit(&self) -> Option<HttpPermit> {
-        HttpPermit::try_acquire(&self.restores, 1)
+        HttpPermit::try_acquire(&self.restore_count, 1)
     }
 
     /// Marks a connection as waiting for a request, which allows it to be evicted.
     pub(super) fn mark_idle(&self, lease: &Arc<Lease>) {
-        self.idle.lock().push_back(Arc::clone(lease));
+        self.idle_leases.lock().push_back(Arc::clone(lease));
     }
 
     /// Removes a connection from the idle list.
     pub(super) fn unmark_idle(&self, lease: &Arc<Lease>) {
-        self.idle.lock().retain(|idle| !Arc::ptr_eq(idle, lease));
+        self.idle_leases.lock().retain(|idle| !Arc::ptr_eq(idle, lease));
     }
 
     /// Closes the connection that has been idle longest. Returns `false` if none is idle.
     pub(super) fn evict_idle(&self) -> bool {
-        let longest_idle = self.idle.lock().pop_front();
+        let longest_idle = self.idle_leases.lock().pop_front();
         longest_idle.inspect(|lease| lease.revoke()).is_some()
     }
 
     pub(super) fn is_closing(&self) -> bool {
-        self.closing.load(Ordering::Acquire)
+        self.is_closing.load(Ordering::Acquire)
     }
 
     pub(super) async fn wait_for_close(&self) {
-        wait::until(&self.changed, || self.is_closing()).await;
+        wait::until(&self.close_signal, || self.is_closing()).await;
     }
 
     /// Waits until all connections have closed, or the given time has passed.
     pub(super) async fn wait_for_connections(&self, time_max: Duration) {
-        let drained = wait::until(&self.changed, || self.open.load(Ordering::Acquire) == 0);
+        let drained =
+            wait::until(&self.close_signal, || self.connection_count.load(Ordering::Acquire) == 0);
         // Any remaining connections close on their own.
         let _ = timeout(time_max, drained).await;
     }

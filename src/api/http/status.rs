@@ -56,7 +56,7 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
     let (status, wire, layout) = (node.status(), node.wire_status(), node.layout());
     let (backlog, set_aside) =
         (absence::backlog(node.replicas()), absence::orphan_counts(node.replicas()));
-    let (unlinked, relayed) = (node.net().unlinked(), node.net().relayed());
+    let (unlinked, relayed) = (node.net().unlinked(), node.net().relayed_peers());
     let (holding, verdict) = (holding::of(node.admin()), diagnosis::of(node.admin()).into());
     let listener = node.redis().redis_listeners().pop();
     let resp = listener.map(|it| RespStatus { address: it.bound_address(), tls: it.has_tls() });
@@ -74,7 +74,7 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
             set_aside,
             holding,
             conflict_records,
-            caution: node.admin().members.split_caution(),
+            caution: node.admin().members.split_warning(),
             layout,
             resp,
         },

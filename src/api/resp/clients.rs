@@ -3,7 +3,7 @@
 //! Each connection shares a [`ClientHandle`] with the registry. To keep commands on keys cheap, the connection records
 //! them in its handle once per batch, not once per command. Another thread can close a connection through its handle.
 //! That shuts the socket down, which the event loop's poll reports like any other socket event. Windows reports
-//! nothing, so the closing thread also sends `Completion::Killed`.
+//! nothing, so the closing thread also sends `Completion::ConnectionsKilled`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -16,7 +16,7 @@ use async_std::channel::Sender;
 use event_listener::Event as Signal;
 use mio::net::TcpStream;
 
-use super::command::shown;
+use super::command::argument_excerpt;
 use super::parse::{Arguments, integer};
 use super::reply::{Protocol, Replies};
 use crate::lock::Mutex;
@@ -37,20 +37,20 @@ pub struct ClientHandle {
     id: u64,
     peer_address: SocketAddr,
     local_address: SocketAddr,
-    connected: Instant,
+    connected_at: Instant,
     stream: TcpStream,
     /// Set by `close`.
-    closing: AtomicBool,
+    is_closing: AtomicBool,
     /// Set once the connection has ended and the registry has removed it.
     is_unregistered: AtomicBool,
-    /// Notified when `closing` or `is_unregistered` is set.
+    /// Notified when `is_closing` or `is_unregistered` is set.
     close_signal: Signal,
     /// Whether the client has closed its side.
-    hung_up: AtomicBool,
+    has_hung_up: AtomicBool,
     /// The index of the selected database.
     database: AtomicU8,
     /// Whether the client is blocked, as in `WAIT` or `BLPOP`.
-    blocked: AtomicBool,
+    is_blocked: AtomicBool,
     /// The number of commands queued since `MULTI`, plus 1; 0 outside a transaction.
     queued_plus_one: AtomicUsize,
     /// Set by `READONLY`: reads are served from the local replica even in strong mode.
@@ -80,7 +80,7 @@ struct ClientInfo {
     library_version: String,
     protocol: Protocol,
     last_command: &'static str,
-    last_active: Instant,
+    last_active_at: Instant,
 }
 
 impl ClientHandle {
@@ -128,7 +128,7 @@ impl ClientHandle {
         let mut info = self.info.lock();
         info.last_command = command;
         info.protocol = protocol;
-        info.last_active = now;
+        info.last_active_at = now;
     }
 
     /// Records the numbers of subscribed channels, patterns and shard channels.
@@ -160,20 +160,20 @@ impl ClientHandle {
 
     /// Records that the client has closed its side of the connection.
     pub(super) fn mark_hung_up(&self) {
-        self.hung_up.store(true, Ordering::Relaxed);
+        self.has_hung_up.store(true, Ordering::Relaxed);
     }
 
     /// Whether the client has disconnected, so that its blocking command must not pop an element. This also checks the
     /// socket, because a busy event loop may not have noticed the disconnect yet.
     pub(super) fn is_disconnected(&self) -> bool {
         self.is_closing()
-            || self.hung_up.load(Ordering::Relaxed)
+            || self.has_hung_up.load(Ordering::Relaxed)
             || crate::system::has_hung_up(&self.stream)
     }
 
     /// Records whether the client is blocked.
     pub(super) fn set_blocked(&self, is_blocked: bool) {
-        self.blocked.store(is_blocked, Ordering::Relaxed);
+        self.is_blocked.store(is_blocked, Ordering::Relaxed);
     }
 
     /// Records the number of queued commands, or `None` outside a transaction.
@@ -202,7 +202,7 @@ impl ClientHandle {
     /// Whether the client is blocked. A client that has hung up stays registered briefly, but does not count as
     /// blocked.
     fn is_blocked(&self) -> bool {
-        self.blocked.load(Ordering::Relaxed) && !self.hung_up.load(Ordering::Relaxed)
+        self.is_blocked.load(Ordering::Relaxed) && !self.has_hung_up.load(Ordering::Relaxed)
     }
 
     fn subscription_counts(&self) -> [usize; 3] {
@@ -222,7 +222,7 @@ impl ClientHandle {
     /// Closes the connection. Any thread may call this.
     pub fn close(&self) {
         // Shut down only once, because each shutdown causes another poll event.
-        if self.closing.swap(true, Ordering::AcqRel) {
+        if self.is_closing.swap(true, Ordering::AcqRel) {
             return;
         }
         // Dropping the sender interrupts a waiting command.
@@ -244,14 +244,14 @@ impl ClientHandle {
 
     /// Whether `close` has been called.
     pub fn is_closing(&self) -> bool {
-        self.closing.load(Ordering::Acquire)
+        self.is_closing.load(Ordering::Acquire)
     }
 
     /// Appends the client's line of `CLIENT LIST` to `text`.
     fn describe(&self, now: Instant, text: &mut String) {
         let info = self.info.lock().clone();
-        let age = now.saturating_duration_since(self.connected).as_secs();
-        let idle = now.saturating_duration_since(info.last_active).as_secs();
+        let age = now.saturating_duration_since(self.connected_at).as_secs();
+        let idle = now.saturating_duration_since(info.last_active_at).as_secs();
         let [channels, patterns, shard_channels] = self.subscription_counts();
         let version = match info.protocol {
             Protocol::Resp2 => 2,
@@ -314,20 +314,20 @@ impl Clients {
             library_version: String::new(),
             protocol: Protocol::Resp2,
             last_command: "NULL",
-            last_active: now,
+            last_active_at: now,
         };
         let handle = Arc::new(ClientHandle {
             id,
             peer_address,
             local_address,
-            connected: now,
+            connected_at: now,
             stream,
-            closing: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
             is_unregistered: AtomicBool::new(false),
             close_signal: Signal::new(),
-            hung_up: AtomicBool::new(false),
+            has_hung_up: AtomicBool::new(false),
             database: AtomicU8::new(0),
-            blocked: AtomicBool::new(false),
+            is_blocked: AtomicBool::new(false),
             queued_plus_one: AtomicUsize::new(0),
             reads_locally: AtomicBool::new(false),
             unblock_sender: Mutex::default(),
@@ -410,9 +410,9 @@ impl Clients {
         caller: &ClientHandle,
         replies: &mut Replies,
     ) -> bool {
-        let killed = self.close_matching(arguments, caller);
-        killed.answer.write(replies);
-        killed.includes_caller
+        let outcome = self.close_matching(arguments, caller);
+        outcome.answer.write(replies);
+        outcome.includes_caller
     }
 
     /// Closes the connections that match the arguments of `CLIENT KILL`, except the caller's, which must get its reply
@@ -429,15 +429,15 @@ impl Clients {
         } else {
             KillFilter::parse(arguments)
         };
-        let mut others = Vec::new();
+        let mut closed_others = Vec::new();
         if let Ok(filter) = &filter {
-            others.extend(
+            closed_others.extend(
                 self.handles.lock().values().filter(|it| filter.matches(it, caller)).cloned(),
             );
         }
-        let match_count = others.len();
-        others.retain(|handle| handle.id != caller.id);
-        others.iter().for_each(|handle| handle.close());
+        let match_count = closed_others.len();
+        closed_others.retain(|handle| handle.id != caller.id);
+        closed_others.iter().for_each(|handle| handle.close());
         // `Answer::Misread` is an error reply with the given text.
         let answer = match filter {
             Err(error) => Answer::Misread(error.into()),
@@ -445,7 +445,7 @@ impl Clients {
             Ok(_) if match_count == 0 => Answer::Misread("ERR No such client".into()),
             Ok(_) => Answer::Ok,
         };
-        KillOutcome { answer, includes_caller: others.len() < match_count, others }
+        KillOutcome { answer, includes_caller: closed_others.len() < match_count, closed_others }
     }
 }
 
@@ -453,7 +453,7 @@ impl Clients {
 pub(super) struct KillOutcome {
     pub(super) answer: Answer,
     /// The connections that were closed.
-    pub(super) others: Vec<Arc<ClientHandle>>,
+    pub(super) closed_others: Vec<Arc<ClientHandle>>,
     /// Whether the calling client matched too.
     pub(super) includes_caller: bool,
 }
@@ -486,7 +486,7 @@ impl<'a> KillFilter<'a> {
                 b"addr" => filter.address = Some(value),
                 b"laddr" => filter.local_address = Some(value),
                 b"user" if value == b"default" => {}
-                b"user" => return Err(format!("ERR No such user '{}'", shown(value))),
+                b"user" => return Err(format!("ERR No such user '{}'", argument_excerpt(value))),
                 b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.skip_me = true,
                 b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
                 _ => return Err("ERR syntax error".to_owned()),
@@ -522,7 +522,7 @@ fn parse_client_type(name: &[u8]) -> Result<ClientType, String> {
         b"normal" => Ok(ClientType::Normal),
         b"pubsub" => Ok(ClientType::Subscriber),
         b"master" | b"replica" | b"slave" => Ok(ClientType::Replica),
-        _ => Err(format!("ERR Unknown client type '{}'", shown(name))),
+        _ => Err(format!("ERR Unknown client type '{}'", argument_excerpt(name))),
     }
 }
 

@@ -74,7 +74,7 @@ pub(super) fn answer(
         ("help", 2) => replies.help(HELP),
         ("info", 2) => replies.verbatim(&info_text(topology)),
         ("keyslot", 3) => replies.integer(slot_of(arguments.at(2)).into()),
-        ("myid", 2) => replies.bulk(redis_id(topology.this.node)),
+        ("myid", 2) => replies.bulk(redis_id(topology.connected_node.node)),
         ("nodes", 2) => replies.verbatim(&nodes_text(topology)),
         ("shards" | "slots", 2) if topology.is_cut_off => {
             replies.error("CLUSTERDOWN this node is cut off from most members: ask another");
@@ -105,8 +105,8 @@ fn host_and_port(endpoint: Endpoint) -> (String, u16) {
 /// Returns the text of `CLUSTER INFO`. The state is `ok` while any shard is up, because clients refuse to connect to a
 /// cluster that reports `fail`.
 fn info_text(topology: &Topology) -> String {
-    let Topology { version, nodes, shards, .. } = topology;
-    let slots_up: usize = shards.iter().filter(|it| it.is_up()).map(|it| it.slots.len()).sum();
+    let Topology { table_version: version, nodes, shards, .. } = topology;
+    let slots_up: usize = shards.iter().filter(|it| it.is_up()).map(|it| it.hash_slots.len()).sum();
     let masters: BTreeSet<_> = shards.iter().map(|shard| topology.master(shard).node).collect();
     format!(
         "cluster_state:{}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{slots_up}\r\n\
@@ -124,16 +124,17 @@ fn nodes_text(topology: &Topology) -> String {
     let mut text = String::new();
     for endpoint in topology.nodes.values() {
         let (flags, link) = match (endpoint.is_up, endpoint.address) {
-            _ if endpoint.node == topology.this.node => ("myself,master", "connected"),
+            _ if endpoint.node == topology.connected_node.node => ("myself,master", "connected"),
             (true, Some(_)) => ("master", "connected"),
             (true, None) => ("master,noaddr", "connected"),
             (false, _) => ("master,fail,noaddr", "disconnected"),
         };
         let (id, (host, port)) = (redis_id(endpoint.node), host_and_port(*endpoint));
         // Writing to a string cannot fail. The bus port is 0 because there is no cluster bus.
-        let _ = write!(text, "{id} {host}:{port}@0 {flags} - 0 0 {} {link}", topology.version);
+        let _ =
+            write!(text, "{id} {host}:{port}@0 {flags} - 0 0 {} {link}", topology.table_version);
         for shard in topology.shards.iter().filter(|it| topology.master(it).node == endpoint.node) {
-            let _ = write!(text, " {}-{}", shard.slots.start(), shard.slots.end());
+            let _ = write!(text, " {}-{}", shard.hash_slots.start(), shard.hash_slots.end());
         }
         text.push('\n');
     }
@@ -196,6 +197,6 @@ fn reply_shards(topology: &Topology, replies: &mut Replies) {
 }
 
 fn reply_slot_range(shard: &ShardView, replies: &mut Replies) {
-    replies.integer((*shard.slots.start()).into());
-    replies.integer((*shard.slots.end()).into());
+    replies.integer((*shard.hash_slots.start()).into());
+    replies.integer((*shard.hash_slots.end()).into());
 }

@@ -17,13 +17,13 @@ use super::reply::Replies;
 use crate::protocol::operation::Why;
 
 pub use crate::protocol::command::parse::{Command, Flags, Group, Refusal, Verb, find};
-pub(super) use crate::protocol::command::parse::{Variant, served};
+pub(super) use crate::protocol::command::parse::{Variant, supported_command};
 
 /// How many bytes of a client's arguments an error quotes, as in Redis.
 const QUOTED_BYTES_MAX: usize = 128;
 
-/// How many bytes of an argument `shown` keeps.
-const SHOWN_BYTES_MAX: usize = 64;
+/// How many bytes of an argument `argument_excerpt` keeps.
+const EXCERPT_BYTES_MAX: usize = 64;
 
 impl Verb {
     /// Whether a RESP2 client may call this command while it is subscribed.
@@ -192,8 +192,8 @@ pub fn needs_strong(replies: &mut Replies, command_name: &str, why: Why) {
 }
 
 /// Returns the start of a client's argument as text, for an error message.
-pub(super) fn shown(argument: &[u8]) -> Cow<'_, str> {
-    String::from_utf8_lossy(&argument[..argument.len().min(SHOWN_BYTES_MAX)])
+pub(super) fn argument_excerpt(argument: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&argument[..argument.len().min(EXCERPT_BYTES_MAX)])
 }
 
 /// Appends the start of a client's argument, in quotes, to an error message.

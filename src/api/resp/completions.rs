@@ -35,43 +35,43 @@ use crate::system::ClientFile;
 /// Identifies a connection by its event loop, its index in that loop, and its client id. Indexes are reused, but ids
 /// are not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ConnectionKey {
+pub(super) struct ConnectionId {
     pub(super) loop_index: usize,
     pub(super) index: usize,
-    pub(super) id: u64,
+    pub(super) client_id: u64,
 }
 
 /// An event that another thread sends to an event loop.
 #[derive(Debug)]
 pub(super) enum Completion {
     /// The outcome for a deferred reply, from the shard or from `Shared::reply_later`.
-    Answer(Token, Outcome),
+    Outcome(Token, Outcome),
     /// The listener's `Outbox` has pub/sub messages for subscribers. The loop must send them before it handles the
     /// `Answer` that follows in the queue.
     OutboxFilled,
     /// A `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE` has finished.
-    WaitFinished(ConnectionKey, WaitResult),
+    WaitFinished(ConnectionId, WaitResult),
     /// A blocking command has ended.
-    BlockingFinished(ConnectionKey, Outcome),
+    BlockingFinished(ConnectionId, Outcome),
     /// These connections may retry the commands that were delayed because they name a key on which clients are blocked.
     /// Such a command waits until those clients are served, or until another event loop has finished its own commands
     /// on such keys (see `waiting`).
-    Resumed(Vec<ConnectionKey>),
+    Resume(Vec<ConnectionId>),
     /// A shard lock that connections were waiting for has been released.
     ShardUnlocked,
     /// The accepting loop has assigned a new connection to this loop.
     Accepted(Box<(TcpStream, SocketAddr, ClientFile)>),
     /// Lines for the clients that run `MONITOR`.
-    Monitored(Vec<ConnectionKey>, Box<Replies>),
+    MonitorLines(Vec<ConnectionId>, Box<Replies>),
     /// Messages for subscribers.
     Published(Arc<[Published]>),
     /// Messages for these subscribers only.
-    PublishedTo(Vec<ConnectionKey>, Vec<Published>),
+    PublishedTo(Vec<ConnectionId>, Vec<Published>),
     /// Changed keys, with the keyspace notification setting at the time of the change.
-    Changed(Arc<Changes>, NotifyFlags),
+    KeysChanged(Arc<Changes>, NotifyFlags),
     /// Connections were closed through their `ClientHandle`s. On Windows the poll does not report that, so the loop
     /// must look for them.
-    Killed,
+    ConnectionsKilled,
     /// The listener is closing.
     Close {
         /// Whether to close without waiting for pending replies.
@@ -79,19 +79,19 @@ pub(super) enum Completion {
     },
 }
 
-/// The approximate memory of one key change in a `Completion::Changed`, beyond the key itself.
+/// The approximate memory of one key change in a `Completion::KeysChanged`, beyond the key itself.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 
 impl Completion {
     /// Returns the size of the messages that this completion broadcasts to all subscribers or monitors. It is 0 for any
     /// other completion, including `PublishedTo`.
-    fn bytes(&self) -> usize {
+    fn broadcast_bytes(&self) -> usize {
         match self {
             Self::Published(messages) => messages.iter().map(Published::bytes).sum(),
-            Self::Changed(changes, _) => {
+            Self::KeysChanged(changes, _) => {
                 changes.iter().map(|(key, _)| key.len() + CHANGE_OVERHEAD_BYTES).sum()
             }
-            Self::Monitored(_, lines) => lines.len(),
+            Self::MonitorLines(_, lines) => lines.len(),
             _ => 0,
         }
     }
@@ -99,7 +99,7 @@ impl Completion {
 
 /// How many bytes of subscriber messages may be queued for an event loop: the same as one subscriber's output limit.
 /// `push_lossy` drops further messages, because pub/sub does not guarantee delivery.
-const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
+const BROADCAST_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// An answer up to this length can be encoded and sent in less time than it takes to wake a thread.
 const SHORT_ANSWER_BYTES_MAX: usize = 4096;
@@ -108,7 +108,7 @@ const SHORT_ANSWER_BYTES_MAX: usize = 4096;
 pub(super) struct Completions {
     queue: Mutex<Vec<Completion>>,
     /// The bytes of messages for subscribers in the queue.
-    message_bytes: AtomicUsize,
+    broadcast_bytes: AtomicUsize,
     /// Whether the journal has synced or stopped since the event loop last drained the queue.
     has_synced: AtomicBool,
     /// Notified when the journal syncs or stops.
@@ -124,7 +124,7 @@ impl Completions {
     pub(super) fn new(registry: &Registry, source: Source) -> io::Result<Self> {
         Ok(Self {
             queue: Mutex::default(),
-            message_bytes: AtomicUsize::new(0),
+            broadcast_bytes: AtomicUsize::new(0),
             has_synced: AtomicBool::new(false),
             sync_signal: Event::new(),
             wakes_on_sync: AtomicBool::new(false),
@@ -146,8 +146,8 @@ impl Completions {
 
     /// Queues messages for subscribers, or drops them if too many are queued already.
     pub(super) fn push_lossy(&self, completion: Completion) {
-        let bytes = completion.bytes();
-        if self.message_bytes.load(Ordering::Relaxed) + bytes > MESSAGE_BYTES_MAX {
+        let bytes = completion.broadcast_bytes();
+        if self.broadcast_bytes.load(Ordering::Relaxed) + bytes > BROADCAST_BYTES_MAX {
             log::debug!(
                 "the listener's thread is behind; {bytes} bytes for subscribers are dropped"
             );
@@ -159,24 +159,26 @@ impl Completions {
     /// Queues a completion, and counts its messages for subscribers without ever dropping them. The caller must bound
     /// their volume.
     pub(super) fn push_lossless(&self, completion: Completion) {
-        self.message_bytes.fetch_add(completion.bytes(), Ordering::Relaxed);
+        self.broadcast_bytes.fetch_add(completion.broadcast_bytes(), Ordering::Relaxed);
         self.push(completion);
     }
 
     /// Whether so many messages are queued that publishers should be throttled.
     pub(super) fn is_behind(&self) -> bool {
-        self.message_bytes.load(Ordering::Relaxed) > MESSAGE_BYTES_MAX / 2
+        self.broadcast_bytes.load(Ordering::Relaxed) > BROADCAST_BYTES_MAX / 2
     }
 
-    /// Takes the completions with messages for all subscribers or monitors, which are those that `Completion::bytes`
+    /// Takes the completions with messages for all subscribers or monitors, which are those that `Completion::broadcast_bytes`
     /// counts. All others stay queued. The event loop uses this to deliver messages before it executes further
     /// commands.
-    pub(super) fn take_messages(&self) -> Vec<Completion> {
-        if self.message_bytes.load(Ordering::Relaxed) == 0 {
+    pub(super) fn take_broadcasts(&self) -> Vec<Completion> {
+        if self.broadcast_bytes.load(Ordering::Relaxed) == 0 {
             return Vec::new();
         }
-        let taken: Vec<_> = self.queue.lock().extract_if(.., |it| it.bytes() > 0).collect();
-        self.message_bytes.fetch_sub(taken.iter().map(Completion::bytes).sum(), Ordering::Relaxed);
+        let taken: Vec<_> =
+            self.queue.lock().extract_if(.., |it| it.broadcast_bytes() > 0).collect();
+        self.broadcast_bytes
+            .fetch_sub(taken.iter().map(Completion::broadcast_bytes).sum(), Ordering::Relaxed);
         taken
     }
 
@@ -199,7 +201,8 @@ impl Completions {
     /// waking the event loop.
     pub(super) fn take_single_short_answer(&self) -> Option<(Token, Outcome)> {
         let mut queue = self.queue.lock();
-        let [Completion::Answer(_, Outcome { answer: Ok(answer), effects: None, .. })] = &queue[..]
+        let [Completion::Outcome(_, Outcome { answer: Ok(answer), effects: None, .. })] =
+            &queue[..]
         else {
             return None;
         };
@@ -210,7 +213,7 @@ impl Completions {
             }
         };
         match queue.pop_if(|_| is_short)? {
-            Completion::Answer(token, reply) => Some((token, reply)),
+            Completion::Outcome(token, reply) => Some((token, reply)),
             _ => None,
         }
     }
@@ -243,8 +246,8 @@ impl Completions {
         self.is_parked.store(false, Ordering::SeqCst);
         let has_synced = self.has_synced.swap(false, Ordering::SeqCst);
         std::mem::swap(&mut *self.queue.lock(), taken);
-        let message_bytes = taken.iter().map(Completion::bytes).sum();
-        self.message_bytes.fetch_sub(message_bytes, Ordering::Relaxed);
+        let broadcast_bytes = taken.iter().map(Completion::broadcast_bytes).sum();
+        self.broadcast_bytes.fetch_sub(broadcast_bytes, Ordering::Relaxed);
         has_synced
     }
 }
@@ -301,7 +304,7 @@ mod tests {
         let count = 20_000;
         let thread = std::thread::spawn(move || {
             for number in 0..count {
-                producer.push(Completion::Answer(Token(number), Outcome::answered(Answer::Ok)));
+                producer.push(Completion::Outcome(Token(number), Outcome::answered(Answer::Ok)));
                 if number % 7 == 0 {
                     producer.notify_synced();
                     std::thread::yield_now();
@@ -318,7 +321,9 @@ mod tests {
             }
             completions.drain_into(&mut taken);
             for completion in taken.drain(..) {
-                assert!(matches!(completion, Completion::Answer(Token(token), _) if token == next));
+                assert!(
+                    matches!(completion, Completion::Outcome(Token(token), _) if token == next)
+                );
                 next += 1;
             }
         }
@@ -336,7 +341,7 @@ mod tests {
         {
             for answer in answers {
                 completions
-                    .push_without_wake(Completion::Answer(Token(0), Outcome::answered(answer)));
+                    .push_without_wake(Completion::Outcome(Token(0), Outcome::answered(answer)));
             }
             assert_eq!(completions.take_single_short_answer().is_some(), remaining == 0);
             let mut taken = Vec::new();
@@ -350,7 +355,7 @@ mod tests {
     fn await_sync_is_woken_only_by_the_journal() {
         let poll = Poll::new().unwrap();
         let completions = Completions::new(poll.registry(), Source(0)).unwrap();
-        completions.push(Completion::Answer(Token(0), Outcome::answered(Answer::Ok)));
+        completions.push(Completion::Outcome(Token(0), Outcome::answered(Answer::Ok)));
         assert!(!completions.await_sync(Duration::from_millis(1)));
         std::thread::scope(|scope| {
             for _ in 0..10_000 {

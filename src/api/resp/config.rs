@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
-use super::command::shown;
+use super::command::argument_excerpt;
 use super::notify::NotifyFlags;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
-use super::shared::{Shared, is_cluster};
+use super::shared::{Shared, is_partitioned_node};
 use super::thresholds::{Threshold, parse_bounded, parse_memory};
 use crate::protocol::glob;
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
@@ -38,7 +38,7 @@ const OUTPUT_LIMITS: &str = "normal 0 0 0 slave 0 0 0 pubsub 33554432 8388608 60
 fn readable_settings(shared: &Shared) -> Vec<(&'static str, String)> {
     let settings = shared.settings();
     let protected = if settings.protected { "yes" } else { "no" };
-    let partitioned = if is_cluster(shared) { "yes" } else { "no" };
+    let partitioned = if is_partitioned_node(shared) { "yes" } else { "no" };
     let memory_max = shared.node().host().memory.budget().limit;
     let mut all = vec![
         ("appendfsync", "no".to_owned()),
@@ -53,7 +53,7 @@ fn readable_settings(shared: &Shared) -> Vec<(&'static str, String)> {
         (CLIENTS_MAX, shared.clients_max().to_string()),
         (MEMORY_MAX, memory_max.unwrap_or(0).to_string()),
         (EVICTION, shared.node().host().memory.budget().policy.to_string()),
-        (NOTIFY, shared.notify.letters()),
+        (NOTIFY, shared.notify_flags.letters()),
         ("port", shared.address().port().to_string()),
         ("proto-max-bulk-len", settings.bulk_bytes_max.to_string()),
         ("protected-mode", protected.to_owned()),
@@ -63,7 +63,7 @@ fn readable_settings(shared: &Shared) -> Vec<(&'static str, String)> {
         ("tcp-keepalive", KEEPALIVE.as_secs().to_string()),
         ("timeout", "0".to_owned()),
     ];
-    all.extend(shared.thresholds.all());
+    all.extend(shared.encoding_thresholds.all());
     if settings.password.is_none() {
         all.extend(SECRET_SETTINGS.map(|name| (name, String::new())));
     }
@@ -110,7 +110,7 @@ pub(super) fn set(shared: &Shared, pairs: Arguments<'_>, replies: &mut Replies) 
     let mut changes: Vec<(&str, ConfigChange<'_>)> = Vec::new();
     for index in (0..pairs.len()).step_by(2) {
         let given_name = pairs.at(index);
-        let shown = shown(given_name);
+        let name_excerpt = argument_excerpt(given_name);
         let matches_given_name = |name: &str| name.as_bytes().eq_ignore_ascii_case(given_name);
         let readable_setting = settings.iter().find(|(name, _)| matches_given_name(name));
         let parsed = match readable_setting {
@@ -123,7 +123,7 @@ pub(super) fn set(shared: &Shared, pairs: Arguments<'_>, replies: &mut Replies) 
             None if SECRET_SETTINGS.into_iter().any(matches_given_name) => Err(IMMUTABLE.into()),
             None => {
                 return replies.error(format!(
-                    "ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
+                    "ERR Unknown option or number of arguments for CONFIG SET - '{name_excerpt}'"
                 ));
             }
         };
@@ -131,7 +131,7 @@ pub(super) fn set(shared: &Shared, pairs: Arguments<'_>, replies: &mut Replies) 
             Ok(change) => changes.push(change),
             Err(reason) => {
                 return replies.error(format!(
-                    "ERR CONFIG SET failed (possibly related to argument '{shown}') - {reason}"
+                    "ERR CONFIG SET failed (possibly related to argument '{name_excerpt}') - {reason}"
                 ));
             }
         }
@@ -183,13 +183,13 @@ impl<'a> ConfigChange<'a> {
                 shared.node().requests().set_conditional_writes(setting)
             }
             Self::Notify(letters) => {
-                shared.notify.set(letters);
+                shared.notify_flags.set(letters);
                 // Have the node report key changes only while notifications are on.
-                shared.node().hear_changes(&shared.node_events, shared.notify.is_on());
+                shared.node().hear_changes(&shared.node_events, shared.notify_flags.is_on());
             }
             Self::SlowlogThreshold(micros) => shared.slowlog.set_threshold_micros(micros),
             Self::SlowlogLength(length) => shared.slowlog.set_length_max(length),
-            Self::Threshold(threshold, value) => shared.thresholds.set(threshold, value),
+            Self::Threshold(threshold, value) => shared.encoding_thresholds.set(threshold, value),
             Self::Unchanged => {}
         }
     }

@@ -1,7 +1,7 @@
 //! The state machine of one Redis connection: its input, its pending replies and its next step.
 //!
 //! A connection never waits for its socket. In each *tick* (iteration), the event loop reads from the connections that
-//! are readable and able to reply, and executes their requests in one batch. [`Connection::advance`] then sends the
+//! are readable and able to reply, and executes their requests in one batch. [`Connection::send_and_advance`] then sends the
 //! replies that are ready and returns the event loop's next action.
 //!
 //! - A request is *held* if it cannot execute yet. It stays in the input buffer and is retried later.
@@ -22,7 +22,7 @@ use async_std::task::JoinHandle;
 
 use super::buffers::{BUFFER_BYTES, Buffers};
 use super::clients::ClientHandle;
-use super::completions::{ConnectionKey, WaitResult};
+use super::completions::{ConnectionId, WaitResult};
 use super::outgoing::{Outgoing, OutputCursor, Sent};
 use super::parse::Requests;
 use super::reply::{Protocol, Replies};
@@ -72,7 +72,7 @@ enum ConnectionState {
     /// Start waiting for a write to replicate, as for `WAIT`.
     StartWait(Wait),
     /// Run the session's blocking command.
-    Block,
+    StartBlocking,
     /// A replication wait or a blocking command is running.
     Waiting,
     /// Shut down the write side, then linger so that the last reply reaches the client.
@@ -97,7 +97,7 @@ pub(super) enum NextAction {
     /// Start waiting for a write to replicate.
     StartWait(Wait),
     /// Run the session's blocking command.
-    Block,
+    StartBlocking,
     /// Start the linger timeout.
     Linger,
     /// Drop the connection.
@@ -112,9 +112,9 @@ pub(super) struct Connection {
     pub(super) outgoing: Outgoing,
     state: ConnectionState,
     /// Whether the socket may have something to read.
-    readable: bool,
+    is_readable: bool,
     /// Whether the client has closed its side, or the socket has failed.
-    hung_up: bool,
+    has_hung_up: bool,
     /// Whether the connection is in the event loop's ready queue.
     pub(super) is_in_ready_queue: bool,
     /// The deadline of the current state. When it passes, a held request is retried; in any other state the connection
@@ -131,7 +131,7 @@ pub(super) struct Connection {
     /// Whether the blocking command is an asynchronous `FLUSHDB` or `FLUSHALL`. A client that half-closes during a
     /// blocking pop is dropped, because the pop may never end. A flush always ends, so that client stays, and its later
     /// commands run.
-    is_flushing: bool,
+    awaits_async_flush: bool,
     /// Since when the output buffer has exceeded the soft limit.
     over_soft_limit_since: Option<Instant>,
     /// Whether the client has published a message since `advance` last ran.
@@ -150,22 +150,23 @@ impl Connection {
         file: ClientFile,
         tls: Option<Box<TlsSession>>,
     ) -> Self {
-        let key = ConnectionKey { loop_index: shared.loop_index, index, id: handle.id() };
+        let connection_id =
+            ConnectionId { loop_index: shared.loop_index, index, client_id: handle.id() };
         Self {
-            session: Session::new(shared, Arc::clone(&handle), key),
+            session: Session::new(shared, Arc::clone(&handle), connection_id),
             handle,
             requests: Requests::new(shared.settings().bulk_bytes_max),
             outgoing: Outgoing::default(),
             state: ConnectionState::Read,
             // Start as readable, in case requests arrived before the socket was registered.
-            readable: true,
-            hung_up: false,
+            is_readable: true,
+            has_hung_up: false,
             is_in_ready_queue: false,
             deadline: None,
             timer_at: None,
             replies_start: None,
             wait_task: None,
-            is_flushing: false,
+            awaits_async_flush: false,
             over_soft_limit_since: None,
             has_published: false,
             _file: file,
@@ -174,8 +175,8 @@ impl Connection {
         }
     }
 
-    pub(super) fn key(&self) -> ConnectionKey {
-        self.session.key
+    pub(super) fn id(&self) -> ConnectionId {
+        self.session.connection_id
     }
 
     /// Returns whether the next command is waiting for a shard's lock, and clears that flag.
@@ -184,10 +185,10 @@ impl Connection {
     }
 
     /// Records a socket event. Returns whether the connection should join the ready queue.
-    pub(super) fn on_socket_event(&mut self, readable: bool, hung_up: bool) -> bool {
-        self.readable |= readable || hung_up;
-        self.hung_up |= hung_up;
-        if hung_up {
+    pub(super) fn on_socket_event(&mut self, is_readable: bool, has_hung_up: bool) -> bool {
+        self.is_readable |= is_readable || has_hung_up;
+        self.has_hung_up |= has_hung_up;
+        if has_hung_up {
             self.handle.mark_hung_up();
         }
         self.is_ready()
@@ -198,12 +199,12 @@ impl Connection {
         match self.state {
             ConnectionState::Read => {
                 let has_deferred = self.outgoing.has_deferred();
-                self.readable && !has_deferred && self.outgoing.has_room(REPLIES_BYTES_MAX)
+                self.is_readable && !has_deferred && self.outgoing.has_room(REPLIES_BYTES_MAX)
             }
             ConnectionState::Execute => self.outgoing.is_empty(),
-            ConnectionState::Linger(_) => self.readable,
+            ConnectionState::Linger(_) => self.is_readable,
             ConnectionState::Held
-            | ConnectionState::Block
+            | ConnectionState::StartBlocking
             | ConnectionState::StartWait(_)
             | ConnectionState::Waiting
             | ConnectionState::Close
@@ -213,7 +214,7 @@ impl Connection {
 
     /// Whether the client hung up during a replication wait or a blocking command other than a flush.
     pub(super) fn hung_up_while_waiting(&self) -> bool {
-        self.state == ConnectionState::Waiting && self.hung_up && !self.is_flushing
+        self.state == ConnectionState::Waiting && self.has_hung_up && !self.awaits_async_flush
     }
 
     /// Whether one of the connection's requests may still take effect.
@@ -245,11 +246,11 @@ impl Connection {
             }
         };
         let capacity = space.len();
-        let read = match &mut self.tls {
+        let read_result = match &mut self.tls {
             None => self.handle.stream().read(space),
             Some(tls) => tls.read(self.handle.stream(), space),
         };
-        match read {
+        match read_result {
             Ok(0) => {
                 self.state = ConnectionState::InputEnded;
                 Ok(false)
@@ -261,12 +262,12 @@ impl Connection {
                 let may_have_left_data = count == capacity || crate::system::READS_UNTIL_BLOCKED;
                 let has_more =
                     self.tls.as_ref().map_or(may_have_left_data, |tls| !tls.is_drained());
-                self.readable = has_more || self.hung_up;
+                self.is_readable = has_more || self.has_hung_up;
                 Ok(true)
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(false),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                self.readable = false;
+                self.is_readable = false;
                 Ok(false)
             }
             Err(error) => Err(error),
@@ -278,14 +279,14 @@ impl Connection {
     fn linger(&mut self, remaining: usize, read_buffers: &Buffers) -> io::Result<()> {
         let mut buffer = read_buffers.take();
         buffer.resize(BUFFER_BYTES, 0);
-        let read = self.handle.stream().read(&mut buffer);
+        let read_result = self.handle.stream().read(&mut buffer);
         read_buffers.give_back(buffer);
-        match read {
+        match read_result {
             Ok(0) => self.state = ConnectionState::InputEnded,
             Ok(count) if count >= remaining => self.state = ConnectionState::InputEnded,
             Ok(count) => self.state = ConnectionState::Linger(remaining - count),
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => self.readable = false,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
             Err(error) => return Err(error),
         }
         Ok(())
@@ -331,15 +332,17 @@ impl Connection {
         self.replies_start = may_have_written.then_some(replies_start);
         // Despite its name, `Pause::Full` means any early stop of the session: its reply buffer is full, the next
         // request must wait, or a blocking command must run first.
-        let has_buffered_requests = pause == Pause::Full && self.session.blocking.is_none();
+        let has_buffered_requests = pause == Pause::Full && self.session.blocking_command.is_none();
         // `precedence` makes this client wait while other clients that are blocked on the same keys are served first.
-        let waits_for_blocked_clients = self.session.precedence.end_tick(has_buffered_requests);
+        let yields_to_blocked_clients = self.session.precedence.end_tick(has_buffered_requests);
         self.state = match pause {
-            Pause::Full if waits_for_blocked_clients => ConnectionState::Held,
+            Pause::Full if yields_to_blocked_clients => ConnectionState::Held,
             Pause::Drained if is_throttled => ConnectionState::Held,
             Pause::Drained => ConnectionState::Read,
-            Pause::Full if self.session.blocking.is_some() => ConnectionState::Block,
-            Pause::Full if self.session.is_holding() => ConnectionState::Held,
+            Pause::Full if self.session.blocking_command.is_some() => {
+                ConnectionState::StartBlocking
+            }
+            Pause::Full if self.session.is_request_held() => ConnectionState::Held,
             Pause::Full => ConnectionState::Execute,
             Pause::Wait(wait) => ConnectionState::StartWait(wait),
             Pause::Close => {
@@ -362,11 +365,11 @@ impl Connection {
         }
     }
 
-    /// Starts timing the commands of the tick that started at `began`. Call it after
+    /// Starts timing the commands of the tick that started at `tick_began_at`. Call it after
     /// [`Connection::delay_until_durable`].
-    pub(super) fn start_timing(&mut self, began: Instant) {
-        if let Some(class) = self.session.executed_class.take() {
-            self.stopwatch.start(began, class, self.outgoing.barrier_count());
+    pub(super) fn start_timing(&mut self, tick_began_at: Instant) {
+        if let Some(class) = self.session.latency_class.take() {
+            self.stopwatch.start(tick_began_at, class, self.outgoing.barrier_count());
         }
     }
 
@@ -410,16 +413,23 @@ impl Connection {
     }
 
     /// Takes the blocking command that the session has prepared, and records whether it is a flush.
-    pub(super) fn take_blocking(&mut self) -> Option<Box<BlockingCommand>> {
-        self.session.blocking.take().inspect(|blocking| self.is_flushing = blocking.is_flush())
+    pub(super) fn take_blocking_command(&mut self) -> Option<Box<BlockingCommand>> {
+        self.session
+            .blocking_command
+            .take()
+            .inspect(|blocking| self.awaits_async_flush = blocking.is_flush())
     }
 
     /// Writes the reply to a finished blocking command.
-    pub(super) fn on_unblocked(&mut self, outcome: &Outcome, reply_buffers: &mut Vec<Vec<u8>>) {
+    pub(super) fn on_blocking_finished(
+        &mut self,
+        outcome: &Outcome,
+        reply_buffers: &mut Vec<Vec<u8>>,
+    ) {
         if self.state == ConnectionState::Waiting {
             (self.wait_task, self.deadline, self.state) = (None, None, ConnectionState::Execute);
-            self.is_flushing = false;
-            self.session.on_unblocked(outcome, self.outgoing.replies(reply_buffers));
+            self.awaits_async_flush = false;
+            self.session.on_blocking_finished(outcome, self.outgoing.replies(reply_buffers));
         }
     }
 
@@ -438,36 +448,38 @@ impl Connection {
         self.state = ConnectionState::Waiting;
     }
 
-    /// Sends the replies that are ready, given that the journal is durable up to `durable`. Returns the event loop's
+    /// Sends the replies that are ready, given that the journal is durable up to `durable_position`. Returns the event loop's
     /// next action.
-    pub(super) fn advance(
+    pub(super) fn send_and_advance(
         &mut self,
-        durable: Position,
+        durable_position: Position,
         shared: &Shared,
         reply_buffers: &mut Vec<Vec<u8>>,
     ) -> NextAction {
         // This client's writes, such as an `LPUSH`, may have added data for which other clients are blocked. Once those
         // writes are answered, let the blocked clients try again.
         if self.session.precedence.has_feeding_writes() && !self.outgoing.has_deferred() {
-            self.session.precedence.end_writes(&shared.blocked_clients);
+            self.session.precedence.end_feeding_writes(&shared.blocked_clients);
         }
         if self.handle.is_closing() {
             return NextAction::Drop;
         }
-        let barriers_before = self.outgoing.barrier_count();
-        self.outgoing.release(durable);
+        let barrier_count_before = self.outgoing.barrier_count();
+        self.outgoing.release(durable_position);
         // Some clients resend a whole pipeline if its first reply is an error like `-LOADING`. `guard_retries` prevents
         // that if the pipeline has written or published (see `retry`). `|` does not short-circuit, so both flags are
         // cleared.
         let has_effect =
             self.session.writes.take_has_effect() | std::mem::take(&mut self.has_published);
         self.outgoing.guard_retries(has_effect, self.pipeline_remainder());
-        let ended_barriers = barriers_before - self.outgoing.barrier_count();
-        self.stopwatch.advance(ended_barriers, &shared.node().redis().latency);
+        let released_barrier_count = barrier_count_before - self.outgoing.barrier_count();
+        self.stopwatch.advance(released_barrier_count, &shared.node().redis().latency);
         match self.send() {
             Ok(Sent::All) => {}
-            Ok(Sent::Part { progress }) => return NextAction::WriteBlocked(progress),
-            Err(error) => return self.fail(&error),
+            Ok(Sent::Part { made_progress: progress }) => {
+                return NextAction::WriteBlocked(progress);
+            }
+            Err(error) => return self.log_and_drop(&error),
         }
         // The socket took everything, so cancel the write timeout. In three states `deadline` is not a write timeout,
         // and must stay. In `Linger` it ends the lingering, in `Waiting` it drops a client that has hung up, and in
@@ -496,15 +508,15 @@ impl Connection {
             ConnectionState::InputEnded => NextAction::Drop,
             ConnectionState::Held => NextAction::Hold,
             ConnectionState::StartWait(wait) => NextAction::StartWait(wait),
-            ConnectionState::Block => NextAction::Block,
+            ConnectionState::StartBlocking => NextAction::StartBlocking,
             ConnectionState::Close => match self.shut_down() {
                 Ok(()) => {
                     self.requests.release(&shared.read_buffers);
                     self.state = ConnectionState::Linger(LINGER_BYTES_MAX);
-                    self.readable = true;
+                    self.is_readable = true;
                     NextAction::Linger
                 }
-                Err(error) => self.fail(&error),
+                Err(error) => self.log_and_drop(&error),
             },
             ConnectionState::Read
             | ConnectionState::Execute
@@ -528,13 +540,13 @@ impl Connection {
             ConnectionState::Read | ConnectionState::Execute | ConnectionState::Held => {
                 PipelineRemainder::Running
             }
-            ConnectionState::StartWait(_) | ConnectionState::Block | ConnectionState::Waiting => {
-                PipelineRemainder::Blocked
-            }
+            ConnectionState::StartWait(_)
+            | ConnectionState::StartBlocking
+            | ConnectionState::Waiting => PipelineRemainder::Blocked,
         }
     }
 
-    /// Whether requests have arrived that are not executed yet. It peeks at the socket, because `readable` may still be
+    /// Whether requests have arrived that are not executed yet. It peeks at the socket, because `is_readable` may still be
     /// set when the socket is empty. With the flag alone, `RetryGuard` could miss the end of a pipeline, and treat the
     /// client's next one as part of it.
     fn has_input(&self) -> bool {
@@ -542,7 +554,7 @@ impl Connection {
             self.tls.as_ref().is_some_and(|tls| !tls.is_drained())
                 || self.handle.stream().peek(&mut [0]).is_ok_and(|count| count > 0)
         };
-        self.requests.outstanding() > 0 || (self.readable && has_unread_input())
+        self.requests.outstanding() > 0 || (self.is_readable && has_unread_input())
     }
 
     /// Sends the replies before the first barrier, and flushes the TLS buffer.
@@ -557,7 +569,7 @@ impl Connection {
         match tls.flush(socket) {
             Ok(()) => Ok(Sent::All),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                Ok(Sent::Part { progress: self.outgoing.unsent_bytes() < unsent_bytes })
+                Ok(Sent::Part { made_progress: self.outgoing.unsent_bytes() < unsent_bytes })
             }
             Err(error) => Err(error),
         }
@@ -585,7 +597,7 @@ impl Connection {
     /// Releases the connection's subscriptions, buffer and task.
     pub(super) fn end(&mut self, shared: &Shared) {
         self.session.end_subscriptions_and_monitoring(shared);
-        self.session.precedence.end_writes(&shared.blocked_clients);
+        self.session.precedence.end_feeding_writes(&shared.blocked_clients);
         if let Some(tls) = &mut self.tls {
             tls.close(self.handle.stream());
         }
@@ -597,7 +609,7 @@ impl Connection {
     }
 
     /// Logs an I/O error, and returns the action that drops the connection.
-    pub(super) fn fail(&self, error: &io::Error) -> NextAction {
+    pub(super) fn log_and_drop(&self, error: &io::Error) -> NextAction {
         log::debug!("client {}: {error}", self.handle.id());
         NextAction::Drop
     }

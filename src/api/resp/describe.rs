@@ -6,21 +6,21 @@
 
 use std::collections::BTreeSet;
 
-use super::command::{Command, Flags, Group, Refusal, error_with_argument, served};
+use super::command::{Command, Flags, Group, Refusal, error_with_argument, supported_command};
 use super::parse::Arguments;
 use super::reply::Replies;
-use crate::protocol::command::parse::{Call, SERVED};
+use crate::protocol::command::parse::{Call, SUPPORTED};
 use crate::protocol::glob;
 
 /// Answers `COMMAND`: every served command in full.
 pub fn reply_all(replies: &mut Replies) {
-    replies.array(SERVED.len());
-    SERVED.iter().for_each(|command| reply_info(command, replies));
+    replies.array(SUPPORTED.len());
+    SUPPORTED.iter().for_each(|command| reply_info(command, replies));
 }
 
 /// Answers `COMMAND COUNT`.
 pub fn reply_count(replies: &mut Replies) {
-    replies.count(SERVED.len());
+    replies.count(SUPPORTED.len());
 }
 
 /// Answers `COMMAND INFO [name ...]`.
@@ -30,7 +30,7 @@ pub fn reply_infos(names: Arguments<'_>, replies: &mut Replies) {
     }
     replies.array(names.len());
     for name in names.iter() {
-        match served(name) {
+        match supported_command(name) {
             Some(command) => reply_info(command, replies),
             None => replies.null(),
         }
@@ -40,9 +40,9 @@ pub fn reply_infos(names: Arguments<'_>, replies: &mut Replies) {
 /// Answers `COMMAND DOCS [name ...]`. Unknown names are skipped, as in Redis.
 pub fn reply_docs(names: Arguments<'_>, replies: &mut Replies) {
     if names.is_empty() {
-        return reply_docs_of(SERVED.iter(), replies);
+        return reply_docs_of(SUPPORTED.iter(), replies);
     }
-    reply_docs_of(names.iter().filter_map(served), replies);
+    reply_docs_of(names.iter().filter_map(supported_command), replies);
 }
 
 /// Answers `COMMAND LIST [FILTERBY ...]`; `arguments` are what follows `LIST`.
@@ -109,12 +109,13 @@ pub(super) fn docs_group(command: &Command) -> &'static str {
 
 /// Answers the `HELP` of a container command, such as `CLIENT`, by listing its subcommands.
 pub fn reply_help(container: &str, replies: &mut Replies) {
-    let subcommands = served(container.as_bytes()).map_or(&[][..], |command| command.subcommands);
+    let subcommands =
+        supported_command(container.as_bytes()).map_or(&[][..], |command| command.subcommands);
     let name = container.to_ascii_uppercase();
     replies.array(1 + 2 * subcommands.len());
     replies.simple(&format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
     for command in subcommands {
-        let line = format!("{} {}", command.own_name().to_ascii_uppercase(), command.usage);
+        let line = format!("{} {}", command.short_name().to_ascii_uppercase(), command.usage);
         replies.simple(line.trim_end());
         replies.simple(&format!("    {}", command.summary));
     }
@@ -122,8 +123,11 @@ pub fn reply_help(container: &str, replies: &mut Replies) {
 
 /// Answers `ACL CAT [category]`: the categories of the supported commands, or the commands in one category.
 pub fn reply_categories(wanted: Arguments<'_>, replies: &mut Replies) {
-    let categories: BTreeSet<&str> =
-        SERVED.iter().flat_map(Command::categories).map(|it| it.trim_start_matches('@')).collect();
+    let categories: BTreeSet<&str> = SUPPORTED
+        .iter()
+        .flat_map(Command::categories)
+        .map(|it| it.trim_start_matches('@'))
+        .collect();
     let Some(name) = wanted.get(0) else {
         replies.array(categories.len());
         return categories.into_iter().for_each(|category| replies.bulk(category));
@@ -141,7 +145,8 @@ pub fn reply_categories(wanted: Arguments<'_>, replies: &mut Replies) {
 
 /// Writes the names of the commands and subcommands that `wanted` selects.
 fn reply_names(wanted: impl Fn(&Command) -> bool, replies: &mut Replies) {
-    let all = SERVED.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
+    let all =
+        SUPPORTED.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
     let names: Vec<&str> = all.filter(|&command| wanted(command)).map(|it| it.name).collect();
     replies.array(names.len());
     names.iter().for_each(|name| replies.bulk(name));

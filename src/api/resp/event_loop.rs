@@ -36,7 +36,7 @@ use futures_lite::future;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Registry, Token as PollToken};
 
-use super::completions::{Completion, ConnectionKey, Found};
+use super::completions::{Completion, ConnectionId, Found};
 use super::connection::{Connection, NextAction};
 use super::failover;
 use super::interrupt::Interruptions;
@@ -82,7 +82,7 @@ const SYNC_WAIT_MAX: Duration = Duration::from_millis(1);
 const CONNECTIONS_PER_TICK_MAX: usize = 64;
 
 /// The poll tokens of the listening socket and the completion queue. A connection's token is its index.
-const LISTENER: PollToken = PollToken(usize::MAX - 1);
+const LISTENING_SOCKET: PollToken = PollToken(usize::MAX - 1);
 pub(super) const COMPLETIONS: PollToken = PollToken(usize::MAX - 2);
 
 /// The state of one listener thread. While it is parked, the thread leaves this state in its `SharedEventLoop`, so that
@@ -91,13 +91,13 @@ pub(super) struct EventLoop {
     shared: Arc<Shared>,
     registry: Registry,
     /// The listening socket. Only the loop that accepts connections has it.
-    listener: Option<TcpListener>,
+    listening_socket: Option<TcpListener>,
     /// Whether the listening socket may have connections to accept.
-    accept_pending: bool,
+    is_accept_pending: bool,
     /// When accepting is tried again after an error.
     accept_retry_at: Option<Instant>,
     /// Whether accepting is currently failing and the error has been logged.
-    accepting_fails: bool,
+    is_accept_failing: bool,
     /// The connections by index, which is also their poll token.
     connections: Vec<Option<Box<Connection>>>,
     /// The unused indexes of `connections`.
@@ -105,9 +105,9 @@ pub(super) struct EventLoop {
     /// The indexes of the connections that have input to read or execute, in serving order.
     ready_queue: VecDeque<usize>,
     /// The connections served in the current tick.
-    served: Vec<usize>,
+    tick_indexes: Vec<usize>,
     /// The connections whose replies wait for a sync, ordered by journal position.
-    sync_waiters: VecDeque<(Position, ConnectionKey)>,
+    sync_waiters: VecDeque<(Position, ConnectionId)>,
     /// The connections whose next command waits for a shard's lock.
     lock_waiters: BTreeSet<usize>,
     /// The connections that have pub/sub or monitor messages to send.
@@ -119,7 +119,7 @@ pub(super) struct EventLoop {
     /// most connections of the last tick wait for a sync.
     should_await_sync: bool,
     /// The connection that each deferred reply belongs to.
-    deferred: foldhash::HashMap<Token, ConnectionKey>,
+    connections_by_token: foldhash::HashMap<Token, ConnectionId>,
     /// Connection deadlines as (time, index, client id), earliest first.
     timers: BinaryHeap<Reverse<(Instant, usize, u64)>>,
     /// A stack of free reply buffers, with the most recently used on top.
@@ -131,18 +131,18 @@ pub(super) struct EventLoop {
     /// Journal syncs are reported to the completion queue until this is dropped.
     _sync_subscription: Arc<Journaled>,
     /// The task that redirects Sentinel clients. Only the accepting loop runs it.
-    failover: Option<JoinHandle<()>>,
+    failover_task: Option<JoinHandle<()>>,
 }
 
 impl EventLoop {
-    /// Creates an event loop. The loop that gets the `listener` accepts connections for all loops.
+    /// Creates an event loop. The loop that gets the `listening_socket` accepts connections for all loops.
     pub(super) fn new(
         shared: Arc<Shared>,
         registry: Registry,
-        mut listener: Option<TcpListener>,
+        mut listening_socket: Option<TcpListener>,
     ) -> io::Result<Self> {
-        if let Some(listener) = &mut listener {
-            registry.register(listener, LISTENER, Interest::READABLE)?;
+        if let Some(listening_socket) = &mut listening_socket {
+            registry.register(listening_socket, LISTENING_SOCKET, Interest::READABLE)?;
         }
         let completions = Arc::clone(&shared.thread.completions);
         let sync_subscription =
@@ -150,23 +150,23 @@ impl EventLoop {
         let spawn_failover = || task::spawn(Box::pin(failover::run(Arc::clone(&shared))));
         let waker = Arc::clone(&shared.thread.completions).into();
         Ok(Self {
-            failover: listener.is_some().then(spawn_failover),
+            failover_task: listening_socket.is_some().then(spawn_failover),
             event_thread: EventThread { waker, has_siblings: shared.threads.all().len() > 1 },
             shared,
             registry,
-            listener,
-            accept_pending: true,
+            listening_socket,
+            is_accept_pending: true,
             accept_retry_at: None,
-            accepting_fails: false,
+            is_accept_failing: false,
             connections: Vec::new(),
             free_indexes: Vec::new(),
             ready_queue: VecDeque::new(),
-            served: Vec::new(),
+            tick_indexes: Vec::new(),
             sync_waiters: VecDeque::new(),
             lock_waiters: BTreeSet::new(),
             message_receivers: BTreeSet::new(),
             should_await_sync: false,
-            deferred: foldhash::HashMap::default(),
+            connections_by_token: foldhash::HashMap::default(),
             timers: BinaryHeap::new(),
             reply_buffers: Vec::new(),
             drained_completions: Vec::new(),
@@ -200,7 +200,7 @@ impl EventLoop {
         // A batch may delay the push of its writes to the peers, so that the next batch can send them together with its
         // own. If no batch has come in time, send them now.
         let pushes_due_at = self.shared.node().home().flush_pushes_if_due();
-        let has_work = self.accept_pending || !self.ready_queue.is_empty();
+        let has_work = self.is_accept_pending || !self.ready_queue.is_empty();
         let wakes_on_sync = !self.sync_waiters.is_empty();
         if has_work || !self.shared.thread.completions.prepare_to_park(wakes_on_sync) {
             Some(Duration::ZERO)
@@ -217,32 +217,34 @@ impl EventLoop {
     /// Drains the completion queue. Returns whether the listener must close immediately.
     fn handle_completions(&mut self) -> bool {
         let mut drained_completions = std::mem::take(&mut self.drained_completions);
-        let synced = self.shared.thread.completions.drain_into(&mut drained_completions);
-        let (mut closes_immediately, mut to_advance) = (false, Vec::new());
+        let has_synced = self.shared.thread.completions.drain_into(&mut drained_completions);
+        let (mut closes_immediately, mut indexes_to_advance) = (false, Vec::new());
         for completion in drained_completions.drain(..) {
             match completion {
-                Completion::Answer(token, outcome) => {
-                    to_advance.extend(self.fill_deferred(token, outcome))
+                Completion::Outcome(token, outcome) => {
+                    indexes_to_advance.extend(self.fill_deferred(token, outcome))
                 }
                 Completion::OutboxFilled => self.shared.send_published(),
-                Completion::WaitFinished(key, result) => {
-                    if let Some(connection) = connection_by_key(&mut self.connections, key) {
+                Completion::WaitFinished(connection_id, result) => {
+                    if let Some(connection) = connection_by_id(&mut self.connections, connection_id)
+                    {
                         connection.on_wait_finished(&result, &mut self.reply_buffers);
-                        self.advance(key.index);
+                        self.advance(connection_id.index);
                     }
                 }
-                Completion::BlockingFinished(key, outcome) => {
-                    if let Some(connection) = connection_by_key(&mut self.connections, key) {
-                        connection.on_unblocked(&outcome, &mut self.reply_buffers);
-                        self.advance(key.index);
+                Completion::BlockingFinished(connection_id, outcome) => {
+                    if let Some(connection) = connection_by_id(&mut self.connections, connection_id)
+                    {
+                        connection.on_blocking_finished(&outcome, &mut self.reply_buffers);
+                        self.advance(connection_id.index);
                     }
                 }
-                Completion::Resumed(keys) => {
-                    for key in keys {
-                        if connection_by_key(&mut self.connections, key)
+                Completion::Resume(connection_ids) => {
+                    for connection_id in connection_ids {
+                        if connection_by_id(&mut self.connections, connection_id)
                             .is_some_and(Connection::resume)
                         {
-                            self.advance(key.index);
+                            self.advance(connection_id.index);
                         }
                     }
                 }
@@ -259,7 +261,7 @@ impl EventLoop {
                     let (stream, peer, file) = *accepted;
                     self.add_connection(stream, peer, file);
                 }
-                Completion::Killed => {
+                Completion::ConnectionsKilled => {
                     for index in 0..self.connections.len() {
                         if self.connections[index].as_ref().is_some_and(|it| it.handle.is_closing())
                         {
@@ -274,11 +276,11 @@ impl EventLoop {
         }
         self.drained_completions = drained_completions;
         // Deduplicate the connections, so that all answers of a pipeline go out in one socket write.
-        to_advance.extend(std::mem::take(&mut self.message_receivers));
-        to_advance.sort_unstable();
-        to_advance.dedup();
-        to_advance.into_iter().for_each(|index| self.advance(index));
-        if synced {
+        indexes_to_advance.extend(std::mem::take(&mut self.message_receivers));
+        indexes_to_advance.sort_unstable();
+        indexes_to_advance.dedup();
+        indexes_to_advance.into_iter().for_each(|index| self.advance(index));
+        if has_synced {
             self.send_durable_replies();
         }
         closes_immediately
@@ -293,16 +295,20 @@ impl EventLoop {
 
     /// Fills in a deferred reply without sending it. Returns the connection's index.
     fn fill_deferred(&mut self, token: Token, outcome: Outcome) -> Option<usize> {
-        let key = self.deferred.remove(&token)?;
-        connection_by_key(&mut self.connections, key)?.on_outcome(&self.shared, token, outcome);
-        Some(key.index)
+        let connection_id = self.connections_by_token.remove(&token)?;
+        connection_by_id(&mut self.connections, connection_id)?.on_outcome(
+            &self.shared,
+            token,
+            outcome,
+        );
+        Some(connection_id.index)
     }
 
     /// Sends the replies that were waiting for a journal sync, where their writes have become durable.
     fn send_durable_replies(&mut self) {
-        let durable = self.shared.node().home().durable_position();
-        while let Some((position, key)) = self.sync_waiters.front().copied() {
-            if position > durable {
+        let durable_position = self.shared.node().home().durable_position();
+        while let Some((position, connection_id)) = self.sync_waiters.front().copied() {
+            if position > durable_position {
                 match self.shared.node().home().is_durable(position) {
                     // The sync is still pending, and so is that of every later waiter.
                     None => break,
@@ -310,16 +316,16 @@ impl EventLoop {
                     Some(Err(stopped)) => {
                         // The journal has stopped, so the write may or may not be durable. Disconnect instead of
                         // replying.
-                        if connection_by_key(&mut self.connections, key).is_some() {
+                        if connection_by_id(&mut self.connections, connection_id).is_some() {
                             log::warn!("closing a client whose write may be lost: {stopped}");
-                            self.drop_connection(key.index);
+                            self.drop_connection(connection_id.index);
                         }
                     }
                 }
             }
             self.sync_waiters.pop_front();
-            if connection_by_key(&mut self.connections, key).is_some() {
-                self.advance(key.index);
+            if connection_by_id(&mut self.connections, connection_id).is_some() {
+                self.advance(connection_id.index);
             }
         }
     }
@@ -327,11 +333,11 @@ impl EventLoop {
     fn handle_socket_events(&mut self, events: &Events) {
         for event in events {
             match event.token() {
-                LISTENER => self.accept_pending = true,
+                LISTENING_SOCKET => self.is_accept_pending = true,
                 COMPLETIONS => {}
                 PollToken(index) => {
-                    let hung_up = event.is_read_closed() || event.is_error();
-                    self.on_socket_event(index, event.is_readable(), hung_up);
+                    let has_hung_up = event.is_read_closed() || event.is_error();
+                    self.on_socket_event(index, event.is_readable(), has_hung_up);
                     if event.is_writable() {
                         self.advance(index);
                     }
@@ -341,9 +347,9 @@ impl EventLoop {
     }
 
     /// Passes a socket event to its connection.
-    fn on_socket_event(&mut self, index: usize, readable: bool, hung_up: bool) {
+    fn on_socket_event(&mut self, index: usize, is_readable: bool, has_hung_up: bool) {
         let Some(connection) = connection_at(&mut self.connections, index) else { return };
-        if connection.on_socket_event(readable, hung_up) {
+        if connection.on_socket_event(is_readable, has_hung_up) {
             self.enqueue_ready(index);
         } else if connection.hung_up_while_waiting() {
             self.set_deadline(index, Instant::now() + HALF_CLOSE_GRACE);
@@ -359,16 +365,16 @@ impl EventLoop {
         let now = Instant::now();
         if self.accept_retry_at.is_some_and(|at| at <= now) {
             self.accept_retry_at = None;
-            self.accept_pending = true;
+            self.is_accept_pending = true;
         }
-        while let Some(Reverse((at, index, id))) = self.timers.peek().copied() {
+        while let Some(Reverse((at, index, client_id))) = self.timers.peek().copied() {
             if at > now {
                 return;
             }
             self.timers.pop();
-            let Some(connection) = connection_by_key(
+            let Some(connection) = connection_by_id(
                 &mut self.connections,
-                ConnectionKey { loop_index: self.shared.loop_index, index, id },
+                ConnectionId { loop_index: self.shared.loop_index, index, client_id },
             ) else {
                 continue;
             };
@@ -395,61 +401,61 @@ impl EventLoop {
     /// Reads from the ready connections, executes their requests in one batch, and sends the replies.
     fn serve(&mut self) {
         let shared = Arc::clone(&self.shared);
-        let mut served = std::mem::take(&mut self.served);
+        let mut tick_indexes = std::mem::take(&mut self.tick_indexes);
         let count = self.ready_queue.len().min(CONNECTIONS_PER_TICK_MAX);
         for index in self.ready_queue.drain(..count) {
             let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
             };
             connection.is_in_ready_queue = false;
-            served.push(index);
+            tick_indexes.push(index);
         }
-        if served.is_empty() {
-            self.served = served;
+        if tick_indexes.is_empty() {
+            self.tick_indexes = tick_indexes;
             return;
         }
-        let tick_began = Instant::now();
+        let tick_began_at = Instant::now();
 
-        let (has_requests, failed) = self.read_requests(&served);
+        let (has_requests, failed_indexes) = self.read_requests(&tick_indexes);
         // Deliver queued messages first. Suppose that a publisher on another loop has got its reply, and a subscriber
         // on this loop then sends a command. The subscriber must get the message before the reply to that command.
-        shared.thread.completions.take_messages().into_iter().for_each(|it| self.deliver(it));
+        shared.thread.completions.take_broadcasts().into_iter().for_each(|it| self.deliver(it));
         let replicas = OwnReplicas::new(shared.node().requests());
-        let position = self.execute_batch(&replicas, &served, &has_requests);
-        for index in failed {
+        let sync_position = self.execute_batch(&replicas, &tick_indexes, &has_requests);
+        for index in failed_indexes {
             self.drop_connection(index);
         }
-        self.send_replies(&served, position, tick_began);
-        served.clear();
-        self.served = served;
+        self.send_replies(&tick_indexes, sync_position, tick_began_at);
+        tick_indexes.clear();
+        self.tick_indexes = tick_indexes;
 
-        if position.is_some() {
+        if sync_position.is_some() {
             // The journal may have synced or stopped before these connections were queued to wait for it.
             self.send_durable_replies();
         }
     }
 
-    /// Reads from the `served` connections. Returns a flag for each, which says whether it has requests to execute, and
+    /// Reads from the `tick_indexes` connections. Returns a flag for each, which says whether it has requests to execute, and
     /// the indexes of the connections that failed.
     fn read_requests(
         &mut self,
-        served: &[usize],
+        tick_indexes: &[usize],
     ) -> ([bool; CONNECTIONS_PER_TICK_MAX], Vec<usize>) {
-        let mut failed = Vec::new();
+        let mut failed_indexes = Vec::new();
         let mut has_requests = [false; CONNECTIONS_PER_TICK_MAX];
-        for (index, has_requests) in served.iter().zip(&mut has_requests) {
+        for (index, has_requests) in tick_indexes.iter().zip(&mut has_requests) {
             let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
             match connection.read(&self.shared.read_buffers) {
                 Ok(has_input) => *has_requests = has_input,
                 Err(error) => {
-                    connection.fail(&error);
-                    failed.push(*index);
+                    connection.log_and_drop(&error);
+                    failed_indexes.push(*index);
                 }
             }
         }
-        (has_requests, failed)
+        (has_requests, failed_indexes)
     }
 
     /// Executes the connections' requests in one batch, and sends the messages for subscribers and monitors. Returns
@@ -457,81 +463,88 @@ impl EventLoop {
     fn execute_batch(
         &mut self,
         replicas: &OwnReplicas<'_>,
-        served: &[usize],
+        tick_indexes: &[usize],
         has_requests: &[bool],
     ) -> Option<Position> {
         let shared = &self.shared;
         let mut has_published = false;
         let mut batch = Batch::new(replicas, Some(&self.event_thread));
-        for (index, _) in served.iter().zip(has_requests).filter(|(_, has_requests)| **has_requests)
+        for (index, _) in
+            tick_indexes.iter().zip(has_requests).filter(|(_, has_requests)| **has_requests)
         {
             let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
-            let key = connection.key();
-            let deferred = &mut self.deferred;
+            let connection_id = connection.id();
+            let connections_by_token = &mut self.connections_by_token;
             has_published |=
                 connection.execute(shared, &mut batch, &mut self.reply_buffers, |token| {
-                    deferred.insert(token, key);
+                    connections_by_token.insert(token, connection_id);
                 });
             if connection.take_waits_for_lock() {
                 self.lock_waiters.insert(*index);
             }
             batch.unlock_if_slow();
         }
-        let position = batch.finish();
+        let sync_position = batch.finish();
         // Only one event loop at a time runs commands on keys that have blocked clients. Let the next one do so.
         shared.blocked_clients.end_batch(shared.loop_index);
         if has_published {
             shared.send_published();
         }
         shared.monitors.send(&shared.threads);
-        position
+        sync_position
     }
 
-    /// Sends each connection's replies, or delays them until the journal is durable up to `position`.
-    fn send_replies(&mut self, served: &[usize], position: Option<Position>, tick_began: Instant) {
+    /// Sends each connection's replies, or delays them until the journal is durable up to `sync_position`.
+    fn send_replies(
+        &mut self,
+        tick_indexes: &[usize],
+        sync_position: Option<Position>,
+        tick_began_at: Instant,
+    ) {
         let mut sync_waiter_count = 0;
-        for &index in served {
+        for &index in tick_indexes {
             let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
             };
-            if connection.delay_until_durable(position)
-                && let Some(position) = position
+            if connection.delay_until_durable(sync_position)
+                && let Some(sync_position) = sync_position
             {
-                self.sync_waiters.push_back((position, connection.key()));
+                self.sync_waiters.push_back((sync_position, connection.id()));
                 sync_waiter_count += 1;
             }
-            connection.start_timing(tick_began);
+            connection.start_timing(tick_began_at);
             self.advance(index);
         }
-        self.should_await_sync = 2 * sync_waiter_count > served.len();
+        self.should_await_sync = 2 * sync_waiter_count > tick_indexes.len();
     }
 
     /// Lets a connection send the replies that are ready, and carries out the action that it asks for next.
     fn advance(&mut self, index: usize) {
-        let durable = self.shared.node().home().durable_position();
+        let durable_position = self.shared.node().home().durable_position();
         let Some(connection) = connection_at(&mut self.connections, index) else { return };
-        match connection.advance(durable, &self.shared, &mut self.reply_buffers) {
+        match connection.send_and_advance(durable_position, &self.shared, &mut self.reply_buffers) {
             NextAction::Idle => {}
             NextAction::Serve => self.enqueue_ready(index),
-            NextAction::WriteBlocked(progress) => {
+            NextAction::WriteBlocked(made_progress) => {
                 // Restart the write timeout whenever the client has read something.
-                if progress || connection.deadline.is_none() {
+                if made_progress || connection.deadline.is_none() {
                     self.set_deadline(index, Instant::now() + WRITE_TIMEOUT);
                 }
             }
             NextAction::Hold => {
-                let retry = Instant::now() + RETRY_INTERVAL;
-                let retry = connection.deadline.map_or(retry, |deadline| deadline.min(retry));
-                self.set_deadline(index, retry);
+                let retry_at = Instant::now() + RETRY_INTERVAL;
+                let retry_at =
+                    connection.deadline.map_or(retry_at, |deadline| deadline.min(retry_at));
+                self.set_deadline(index, retry_at);
             }
             NextAction::Linger => {
                 self.set_deadline(index, Instant::now() + LINGER_TIMEOUT);
                 self.enqueue_ready(index);
             }
             NextAction::StartWait(wait) => self.start_wait(index, wait),
-            NextAction::Block => self.start_blocking(index),
+            NextAction::StartBlocking => self.start_blocking(index),
             NextAction::Drop => self.drop_connection(index),
         }
     }
@@ -541,7 +554,8 @@ impl EventLoop {
         let Some(connection) = connection_at(&mut self.connections, index) else { return };
         let node = self.shared.node().clone();
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
+        let (connection_id, completions) =
+            (connection.id(), Arc::clone(&self.shared.thread.completions));
         let mut interruptions = Interruptions::listen(&connection.handle);
         let target = connection.take_wait_target();
         connection.handle.set_blocked(true);
@@ -560,7 +574,7 @@ impl EventLoop {
             };
             let result = future::or(wait_until(deadline), unblocked).await;
             interruptions.confirm();
-            completions.push(Completion::WaitFinished(key, result));
+            completions.push(Completion::WaitFinished(connection_id, result));
         }));
         if connection.hung_up_while_waiting() {
             self.set_deadline(index, Instant::now() + HALF_CLOSE_GRACE);
@@ -572,11 +586,12 @@ impl EventLoop {
         let Some(connection) = connection_at(&mut self.connections, index) else {
             return;
         };
-        let Some(blocking) = connection.take_blocking() else { return };
-        let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
+        let Some(blocking) = connection.take_blocking_command() else { return };
+        let (connection_id, completions) =
+            (connection.id(), Arc::clone(&self.shared.thread.completions));
         let finished = blocking.start(self.shared.node().clone(), &self.shared.blocked_clients);
         connection.set_wait_task(task::spawn(async move {
-            completions.push(Completion::BlockingFinished(key, finished.await))
+            completions.push(Completion::BlockingFinished(connection_id, finished.await))
         }));
         if connection.hung_up_while_waiting() {
             self.set_deadline(index, Instant::now() + HALF_CLOSE_GRACE);
@@ -620,7 +635,7 @@ impl EventLoop {
             return;
         };
         for token in connection.outgoing.deferred_tokens() {
-            self.deferred.remove(&token);
+            self.connections_by_token.remove(&token);
         }
         if connection.is_in_ready_queue {
             // The index may be reused for another connection before it is dequeued.
@@ -636,7 +651,7 @@ impl EventLoop {
 
     /// Starts a graceful shutdown: stops accepting, so that each connection can be closed once its replies are sent.
     fn begin_shutdown(&mut self) {
-        self.listener = None;
+        self.listening_socket = None;
         self.close_deadline.get_or_insert_with(|| Instant::now() + CLOSE_TIMEOUT);
     }
 
@@ -661,8 +676,8 @@ impl Drop for EventLoop {
             let immediately = true;
             self.shared.threads.close(immediately);
         }
-        if let Some(failover) = self.failover.take() {
-            task::spawn(failover.cancel());
+        if let Some(failover_task) = self.failover_task.take() {
+            task::spawn(failover_task.cancel());
         }
         for index in 0..self.connections.len() {
             self.remove_connection(index);
@@ -678,9 +693,10 @@ fn connection_at(
 }
 
 /// Returns the connection, unless it has ended and its index is unused or belongs to another client.
-fn connection_by_key(
+fn connection_by_id(
     connections: &mut [Option<Box<Connection>>],
-    key: ConnectionKey,
+    connection_id: ConnectionId,
 ) -> Option<&mut Connection> {
-    connection_at(connections, key.index).filter(|connection| connection.handle.id() == key.id)
+    connection_at(connections, connection_id.index)
+        .filter(|connection| connection.handle.id() == connection_id.client_id)
 }

@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::completions::{Completion, ConnectionKey};
+use super::completions::{Completion, ConnectionId};
 use super::sentinel::{self, SentinelView};
 use super::shared::Shared;
 use crate::net::tick;
@@ -49,15 +49,15 @@ struct FailoverState {
     announced_master: PeerListener,
     /// Since when this node has reported another master than `announced_master`, or none.
     master_differs_since: Option<Instant>,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, TrackedPeer>,
 }
 
 /// A peer that clients may be using as their master.
-struct Peer {
+struct TrackedPeer {
     address: SocketAddr,
     /// The best health that the peer has had since its last announced failure.
-    health: Health,
-    /// Since when the peer has been less healthy than both `health` and the master.
+    best_health: Health,
+    /// Since when the peer has been less healthy than both `best_health` and the master.
     worse_since: Option<Instant>,
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let node = shared.node();
         // Refresh the peers' addresses, and the flag that sends Redis Cluster clients away from a cut-off node.
         node.redis().learn_listeners().await;
-        node.redis().check_shards().await;
+        node.redis().update_sends_clients_away().await;
         let subscribers_by_address = subscribers_by_address(&shared);
         states.retain(|local_address, _| subscribers_by_address.contains_key(local_address));
         for (local_address, subscribers) in subscribers_by_address {
@@ -80,8 +80,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 .or_insert_with(|| FailoverState::new(view.this, node.redis().recent_listeners()));
             let now = Instant::now();
             let mut old_masters =
-                state.failed_peers(now, &view, |peer| node.redis().has_link(peer));
-            old_masters.extend(state.replaced_master(now, &view));
+                state.take_failed_peers(now, &view, |peer| node.redis().has_link(peer));
+            old_masters.extend(state.take_replaced_master(now, &view));
             if state.is_demoted(now, &view) {
                 disconnect_clients(&shared, local_address, &subscribers);
             }
@@ -99,25 +99,25 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 /// Returns the listener's addresses that have Sentinel clients, each with its `+switch-master` subscribers.
-fn subscribers_by_address(shared: &Shared) -> BTreeMap<SocketAddr, Vec<ConnectionKey>> {
+fn subscribers_by_address(shared: &Shared) -> BTreeMap<SocketAddr, Vec<ConnectionId>> {
     // `referrals` lists the addresses at which this node has reported itself as the master to a client.
-    let referred = shared.clients().referrals.0.lock();
-    let mut all: BTreeMap<_, Vec<ConnectionKey>> =
-        referred.keys().map(|it| (*it, Vec::new())).collect();
-    drop(referred);
+    let referrals = shared.clients().referrals.0.lock();
+    let mut by_address: BTreeMap<_, Vec<ConnectionId>> =
+        referrals.keys().map(|it| (*it, Vec::new())).collect();
+    drop(referrals);
     // Count pattern subscribers only if there are Sentinel clients. Otherwise a `PSUBSCRIBE *` comes from an ordinary
     // application.
-    let includes_pattern_subscribers = !all.is_empty();
-    for (key, pattern) in shared.subscriptions.receivers(SWITCH_MASTER_CHANNEL) {
+    let includes_pattern_subscribers = !by_address.is_empty();
+    for (connection_id, pattern) in shared.subscriptions.receivers(SWITCH_MASTER_CHANNEL) {
         if let Some(handle) = shared
             .clients()
-            .find(key.id)
+            .find(connection_id.client_id)
             .filter(|_| includes_pattern_subscribers || pattern.is_none())
         {
-            all.entry(handle.local_address()).or_default().push(key);
+            by_address.entry(handle.local_address()).or_default().push(connection_id);
         }
     }
-    all
+    by_address
 }
 
 /// Builds the messages that announce a move from `old` to `new`: one for each name that the cluster answers to.
@@ -136,18 +136,19 @@ fn switch_master_messages(
 /// Closes the connections at `local_address`, except `subscribers`. Ordinary clients are closed too, because they
 /// cannot be told apart from Sentinel clients. Does nothing unless this node has reported that address as the master's
 /// since the last call.
-fn disconnect_clients(shared: &Shared, local_address: SocketAddr, subscribers: &[ConnectionKey]) {
+fn disconnect_clients(shared: &Shared, local_address: SocketAddr, subscribers: &[ConnectionId]) {
     let had_referrals =
         shared.clients().referrals.0.lock().get_mut(&local_address).is_some_and(std::mem::take);
     if !had_referrals {
         return;
     }
-    let spared: BTreeSet<u64> = subscribers.iter().map(|key| key.id).collect();
-    let count = shared
-        .clients()
-        .close_where(|it| it.local_address() == local_address && !spared.contains(&it.id()));
+    let subscriber_ids: BTreeSet<u64> =
+        subscribers.iter().map(|connection_id| connection_id.client_id).collect();
+    let count = shared.clients().close_where(|it| {
+        it.local_address() == local_address && !subscriber_ids.contains(&it.id())
+    });
     if count > 0 {
-        shared.threads.broadcast(|| Completion::Killed);
+        shared.threads.broadcast(|| Completion::ConnectionsKilled);
         log::warn!(
             "this node is cut off or not ready: closed {count} connections so that Sentinel clients use another; \
              see `quorumor status`"
@@ -167,57 +168,59 @@ impl Health {
 }
 
 impl FailoverState {
-    /// Creates the state. It tracks the `recent` peers, which are linked or were a moment ago, from the start: a client
+    /// Creates the state. It tracks the `recent_peers` peers, which are linked or were a moment ago, from the start: a client
     /// may have just chosen one of them as its master.
-    fn new(this: PeerListener, recent: Vec<(NodeId, SocketAddr)>) -> Self {
-        let peer =
-            |(node, address)| (node, Peer { address, health: Health::Unready, worse_since: None });
-        let peers = recent.into_iter().map(peer).collect();
+    fn new(this: PeerListener, recent_peers: Vec<(NodeId, SocketAddr)>) -> Self {
+        let peer = |(node, address)| {
+            (node, TrackedPeer { address, best_health: Health::Unready, worse_since: None })
+        };
+        let peers = recent_peers.into_iter().map(peer).collect();
         Self { announced_master: this, master_differs_since: None, peers }
     }
 
     /// Returns the addresses of the peers whose health has dropped, and stayed below the master's for `DOWN_AFTER`.
     /// Their clients should move to the master. Each drop is returned once.
-    fn failed_peers(
+    fn take_failed_peers(
         &mut self,
         now: Instant,
         view: &SentinelView,
         has_link: impl Fn(NodeId) -> bool,
     ) -> BTreeSet<SocketAddr> {
-        let mut reported = BTreeMap::new();
+        let mut reported_health = BTreeMap::new();
         for listener @ PeerListener { node, address, .. } in &view.peers {
-            let new = Peer { address: *address, health: Health::Gone, worse_since: None };
+            let new =
+                TrackedPeer { address: *address, best_health: Health::Gone, worse_since: None };
             self.peers.entry(*node).or_insert(new).address = *address;
-            reported.insert(*node, Health::of(listener));
+            reported_health.insert(*node, Health::of(listener));
         }
         let master_health = view.master().as_ref().map_or(Health::Gone, Health::of);
         let mut failed = BTreeSet::new();
         for (node, peer) in &mut self.peers {
             // A peer that has a link but did not respond may be serving well, while this node is the one being cut off.
             // So assume that its health is unchanged until its link is lost.
-            let health_if_silent = if has_link(*node) { peer.health } else { Health::Gone };
-            let health = reported.get(node).copied().unwrap_or(health_if_silent);
+            let health_if_silent = if has_link(*node) { peer.best_health } else { Health::Gone };
+            let health = reported_health.get(node).copied().unwrap_or(health_if_silent);
             // A peer has not failed if it is as healthy as before. Nor is there any point in moving its clients if the
             // master is no healthier.
-            if health >= peer.health || health >= master_health {
-                (peer.health, peer.worse_since) = (peer.health.max(health), None);
+            if health >= peer.best_health || health >= master_health {
+                (peer.best_health, peer.worse_since) = (peer.best_health.max(health), None);
             } else if has_lasted(&mut peer.worse_since, now) {
-                (peer.health, peer.worse_since) = (health, None);
+                (peer.best_health, peer.worse_since) = (health, None);
                 failed.insert(peer.address);
             }
         }
-        self.peers.retain(|_, peer| peer.health != Health::Gone);
+        self.peers.retain(|_, peer| peer.best_health != Health::Gone);
         failed
     }
 
     /// Returns the previous master's address, once this node has reported another master for long enough.
-    fn replaced_master(&mut self, now: Instant, view: &SentinelView) -> Option<SocketAddr> {
+    fn take_replaced_master(&mut self, now: Instant, view: &SentinelView) -> Option<SocketAddr> {
         if view.master().is_some_and(|master| master.node == self.announced_master.node) {
             self.master_differs_since = None;
             return None;
         }
-        let is_settled = has_lasted(&mut self.master_differs_since, now);
-        let new_master = view.master().filter(|_| is_settled)?;
+        let has_change_lasted = has_lasted(&mut self.master_differs_since, now);
+        let new_master = view.master().filter(|_| has_change_lasted)?;
         self.master_differs_since = None;
         Some(std::mem::replace(&mut self.announced_master, new_master).address)
     }

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use super::clients::ClientHandle;
 use super::parse::Arguments;
-use super::shared::{Shared, is_cluster};
+use super::shared::{Shared, is_partitioned_node};
 use crate::protocol::command::operation::Mode;
 use crate::server::{Node, Status};
 use crate::system;
@@ -46,7 +46,7 @@ pub(super) fn text(shared: &Shared, handle: &ClientHandle, wanted: Arguments<'_>
         wants_everything || is_named(section) || (wants_default && section != "commandstats")
     };
     let status = shared.node().status();
-    let is_partitioned = is_cluster(shared);
+    let is_partitioned = is_partitioned_node(shared);
     let mut lines = Lines::default();
     for section in SECTIONS.into_iter().filter(|section| is_requested(section)) {
         lines.section(section);
@@ -74,7 +74,7 @@ pub(super) fn text(shared: &Shared, handle: &ClientHandle, wanted: Arguments<'_>
 
 /// Returns `cluster` if clients may treat this node as part of a Redis Cluster, otherwise `standalone`.
 pub(super) fn redis_mode(shared: &Shared) -> &'static str {
-    if is_cluster(shared) { "cluster" } else { "standalone" }
+    if is_partitioned_node(shared) { "cluster" } else { "standalone" }
 }
 
 /// Percent-encodes the separators at which clients split a value into fields.
@@ -170,13 +170,13 @@ fn write_stats(lines: &mut Lines, shared: &Shared, status: &Status) {
     lines.line("total_commands_processed", counters.commands);
     lines.line(
         "instantaneous_ops_per_sec",
-        shared.rate.per_second(Instant::now(), counters.commands),
+        shared.command_rate.per_second(Instant::now(), counters.commands),
     );
     lines.line("rejected_connections", counters.rejected);
     lines.line("protocol_errors", counters.protocol_errors);
     lines.line("authentication_failures", counters.authentication_failures);
     lines.line("expired_keys", status.counters.keys_expired);
-    lines.line("evicted_keys", shared.node().evictor().evicted());
+    lines.line("evicted_keys", shared.node().evictor().evicted_count());
     lines.line("keyspace_hits", shared.threads.sum(|it| &it.hits));
     lines.line("keyspace_misses", shared.threads.sum(|it| &it.misses));
     lines.line("total_error_replies", shared.threads.sum(|it| &it.error_replies));

@@ -28,7 +28,7 @@ pub(super) fn get<'a>(
         || [key],
         |reader, limit, now| {
             replies.truncate(start);
-            reader.text_within(limit, key, now, |text| match text {
+            reader.text_limited(limit, key, now, |text| match text {
                 Text::Is(value) => replies.bulk(value),
                 Text::Nothing => replies.null(),
                 // The key holds another type.
@@ -54,7 +54,7 @@ pub(super) fn mget<'a>(
             replies.truncate(start);
             replies.array(arguments.len() - 1);
             arguments.skip(1).iter().all(|key| {
-                reader.text_within(limit, key, now, |text| replies.bulk_or_null(text.string()));
+                reader.text_limited(limit, key, now, |text| replies.bulk_or_null(text.string()));
                 !limit.is_exceeded() && replies.len() - start <= ANSWER_BYTES_MAX
             })
         },
@@ -78,7 +78,7 @@ pub(super) fn keys(
     let (mut found, mut count, mut cursor) = (Replies::default(), 0, 0);
     loop {
         let now = batch.now;
-        cursor = batch.lock().scan(cursor, SCANNED_MAX, now, |key, _| {
+        cursor = batch.lock_home().scan(cursor, SCANNED_MAX, now, |key, _| {
             let (key_database, key) = Database::split(key);
             // Skip glob matching for `*`, which matches everything.
             if key_database == database && (pattern == b"*" || glob::matches(pattern, key)) {

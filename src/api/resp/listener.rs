@@ -57,7 +57,7 @@ pub enum OpenError {
 pub struct RespListener {
     shared: Arc<Shared>,
     /// Closes when the listener's threads have ended.
-    ended: Receiver<()>,
+    threads_ended: Receiver<()>,
 }
 
 impl RespListener {
@@ -69,18 +69,18 @@ impl RespListener {
         Self::open_with(node, address, settings, None, 1)
     }
 
-    /// Like [`RespListener::open`], with `threads` event loops that serve clients. With `tls`, clients must use TLS.
+    /// Like [`RespListener::open`], with `serving_count` event loops that serve clients. With `tls`, clients must use TLS.
     pub(crate) fn open_with(
         node: Node,
         address: SocketAddr,
         settings: Settings,
         tls: Option<Tls>,
-        threads: usize,
+        serving_count: usize,
     ) -> Result<Self, OpenError> {
         let bulk_bytes_max = settings.bulk_bytes_max.min(BULK_BYTES_MAX);
         let settings = Settings { bulk_bytes_max, ..settings };
         TcpListener::bind(address)
-            .and_then(|socket| Self::start(&node, socket, &settings, tls.as_ref(), threads))
+            .and_then(|socket| Self::start(&node, socket, &settings, tls.as_ref(), serving_count))
             .map_err(|source| OpenError::Listen { address, source })
     }
 
@@ -101,19 +101,19 @@ impl RespListener {
         let threads = Arc::new(Threads::new(queues.collect::<io::Result<Vec<_>>>()?.into_iter()));
 
         let loops = create_loop_states(node, &threads, address, settings, tls);
-        let (exit_guard, ended) = channel::bounded(1);
+        let (exit_guard, threads_ended) = channel::bounded(1);
 
         // If a thread fails to start, dropping `this` stops the others.
         let (first_shared, _) = &loops[0];
-        let this = Self { shared: Arc::clone(first_shared), ended };
+        let this = Self { shared: Arc::clone(first_shared), threads_ended };
         let mut socket = Some(socket);
         node.router().register_redis(address);
-        node.redis().scripts.open();
+        node.redis().scripts.mark_listening();
         node.redis().add_listener(Arc::<Shared>::downgrade(&this.shared));
         for ((shared, shared_loop), poll) in loops.into_iter().zip(polls) {
             // Only the first loop gets the socket.
             let event_loop = EventLoop::new(shared, poll.registry().try_clone()?, socket.take())?;
-            // When the last thread drops these, the extra files are released and `ended` closes.
+            // When the last thread drops these, the extra files are released and `threads_ended` closes.
             let guards = (Arc::clone(&files), exit_guard.clone());
             thread::Builder::new().name("redis-door".to_owned()).spawn(move || {
                 let _guards = guards;
@@ -143,7 +143,7 @@ impl RespListener {
     pub async fn close(self) {
         let immediately = false;
         self.shared.threads.close(immediately);
-        let _ = self.ended.recv().await;
+        let _ = self.threads_ended.recv().await;
     }
 }
 
@@ -179,7 +179,7 @@ fn create_loop_states(
             if loop_outbox.add_outcome(token, &mut outcome) {
                 queue.push_without_wake(Completion::OutboxFilled);
             }
-            queue.push_without_wake(Completion::Answer(token, outcome));
+            queue.push_without_wake(Completion::Outcome(token, outcome));
         };
         let shared = Shared {
             thread: Arc::clone(thread),
@@ -197,14 +197,14 @@ fn create_loop_states(
             node_events: Arc::clone(&node_events),
             subscriptions: Arc::clone(&subscriptions),
             outbox: Arc::clone(&outbox),
-            notify: Arc::clone(&notify),
+            notify_flags: Arc::clone(&notify),
             watch_channels: Arc::clone(&watch_channels),
             clients_max: Arc::clone(&clients_max),
-            rate: Arc::clone(&rate),
+            command_rate: Arc::clone(&rate),
             blocked_clients: Arc::clone(&blocked_clients),
             slowlog: Arc::clone(&slowlog),
             monitors: Arc::clone(&monitors),
-            thresholds: Arc::clone(&thresholds),
+            encoding_thresholds: Arc::clone(&thresholds),
             tls: tls.cloned(),
         };
         (Arc::new(shared), shared_loop)
@@ -239,7 +239,7 @@ fn forward_node_events(
             {
                 let changes = Arc::new(changes);
                 change_threads.broadcast_lossy(|| {
-                    Completion::Changed(Arc::clone(&changes), notify.snapshot())
+                    Completion::KeysChanged(Arc::clone(&changes), notify.snapshot())
                 });
             }
         },

@@ -32,7 +32,7 @@ const HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// What the connection does with a request now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Gate {
+pub(super) enum GateDecision {
     #[default]
     Execute,
     Hold,
@@ -44,7 +44,7 @@ pub(super) enum Gate {
 pub(super) struct LoadingGate {
     held_since: Option<Instant>,
     /// The decision on the last request.
-    last_decision: Gate,
+    last_decision: GateDecision,
 }
 
 impl LoadingGate {
@@ -56,49 +56,49 @@ impl LoadingGate {
         client: &ClientHandle,
         command: &Command,
         argument_count: usize,
-    ) -> Gate {
+    ) -> GateDecision {
         if may_add_data(command) && batch.is_disk_behind() {
-            self.last_decision = Gate::Hold;
-            return Gate::Hold;
+            self.last_decision = GateDecision::Hold;
+            return GateDecision::Hold;
         }
         let state = batch.requests.router.state();
         if state.is_current() {
-            (self.held_since, self.last_decision) = (None, Gate::Execute);
-            return Gate::Execute;
+            (self.held_since, self.last_decision) = (None, GateDecision::Execute);
+            return GateDecision::Execute;
         }
-        let reads = command.flags.has(Flags::READONLY);
+        let is_read_only = command.flags.has(Flags::READONLY);
         // A plain `SET key value` does not depend on the current value, so it need not wait. Any other write may depend
         // on it.
         let is_plain_set = command.verb == Verb::Set && argument_count == 3;
         let may_read_and_write =
             (command.may_write() && !is_plain_set) || command.verb == Verb::Exec;
-        let need = match (reads, may_read_and_write) {
+        let need = match (is_read_only, may_read_and_write) {
             (false, false) => Need::Nothing,
             (true, _) if client.reads_locally() => Need::StaleValue,
             _ => Need::Value,
         };
         self.last_decision = match state.admit(need) {
             // A node that has just started waits a few seconds for a peer to confirm the mode.
-            ServiceState::Wait(Wait::UnknownMode) if need == Need::Value => Gate::Hold,
+            ServiceState::Wait(Wait::UnknownMode) if need == Need::Value => GateDecision::Hold,
             ServiceState::Wait(Wait::CatchUp) => self.hold_or_refuse(),
             // For any other reason to wait, the shard itself holds or refuses the request.
-            _ => Gate::Execute,
+            _ => GateDecision::Execute,
         };
         self.last_decision
     }
 
     /// Whether the last request is held.
     pub(super) fn is_holding(&self) -> bool {
-        self.last_decision == Gate::Hold
+        self.last_decision == GateDecision::Hold
     }
 
     /// Holds requests until `HOLD_MAX` after the connection's first held request of this catch-up, and refuses them
     /// afterwards.
-    fn hold_or_refuse(&mut self) -> Gate {
+    fn hold_or_refuse(&mut self) -> GateDecision {
         if self.held_since.get_or_insert_with(Instant::now).elapsed() < HOLD_MAX {
-            Gate::Hold
+            GateDecision::Hold
         } else {
-            Gate::Refuse
+            GateDecision::Refuse
         }
     }
 }

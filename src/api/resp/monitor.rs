@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::clients::ClientHandle;
 use super::command::{Command, Flags};
-use super::completions::{Completion, ConnectionKey};
+use super::completions::{Completion, ConnectionId};
 use super::parse::Arguments;
 use super::redact::redacted;
 use super::reply::Replies;
@@ -28,7 +28,7 @@ pub(super) struct Monitors {
 
 #[derive(Debug, Default)]
 struct MonitorState {
-    clients: Vec<ConnectionKey>,
+    clients: Vec<ConnectionId>,
     /// The encoded lines that the clients have not been sent yet.
     lines: Replies,
 }
@@ -40,7 +40,7 @@ impl Monitors {
     }
 
     /// Starts or stops monitoring by a client.
-    pub(super) fn set_monitoring(&self, client: ConnectionKey, is_monitoring: bool) {
+    pub(super) fn set_monitoring(&self, client: ConnectionId, is_monitoring: bool) {
         let MonitorState { clients, lines } = &mut *self.state.lock();
         clients.retain(|it| *it != client);
         clients.extend(is_monitoring.then_some(client));
@@ -67,7 +67,7 @@ impl Monitors {
             threads.broadcast(|| {
                 let mut copy = Box::<Replies>::default();
                 copy.append(&lines);
-                Completion::Monitored(state.clients.clone(), copy)
+                Completion::MonitorLines(state.clients.clone(), copy)
             });
         }
     }

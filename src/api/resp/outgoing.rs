@@ -64,7 +64,7 @@ impl Outgoing {
 
     /// Returns the position of the next reply.
     pub(super) fn cursor(&self) -> OutputCursor {
-        OutputCursor { offset: self.unreleased.len(), barrier: self.barriers.len() }
+        OutputCursor { offset: self.unreleased.len(), barrier_index: self.barriers.len() }
     }
 
     /// Adds a barrier for each newly deferred reply, and passes its token to `on_deferred`.
@@ -93,7 +93,7 @@ impl Outgoing {
     pub(super) fn add_sync_barrier(&mut self, cursor: OutputCursor, position: Position) {
         let barrier =
             ReplyBarrier { offset: cursor.offset, state: BarrierState::AwaitingSync(position) };
-        self.barriers.insert(cursor.barrier.min(self.barriers.len()), barrier);
+        self.barriers.insert(cursor.barrier_index.min(self.barriers.len()), barrier);
     }
 
     /// Fills in a deferred reply with its outcome. Returns the encoded reply, or nothing if no reply awaits this token.
@@ -105,7 +105,7 @@ impl Outgoing {
         let Some(barrier) = self.barriers.iter_mut().find(awaits_token) else { return &[] };
         let previous = std::mem::replace(&mut barrier.state, BarrierState::Answered(Vec::new()));
         let BarrierState::AwaitingOutcome(deferred) = previous else { return &[] };
-        barrier.state = BarrierState::Answered(deferred.write(outcome));
+        barrier.state = BarrierState::Answered(deferred.encode(outcome));
         match &barrier.state {
             BarrierState::Answered(reply) => reply,
             _ => &[],
@@ -113,11 +113,11 @@ impl Outgoing {
     }
 
     /// Releases the replies before the first barrier that still waits, given that the journal is durable up to
-    /// `durable`.
-    pub(super) fn release(&mut self, durable: Position) {
+    /// `durable_position`.
+    pub(super) fn release(&mut self, durable_position: Position) {
         while let Some(barrier) = self.barriers.front_mut() {
             let reply = match &mut barrier.state {
-                BarrierState::AwaitingSync(position) if *position <= durable => Vec::new(),
+                BarrierState::AwaitingSync(position) if *position <= durable_position => Vec::new(),
                 BarrierState::Answered(bytes) => std::mem::take(bytes),
                 _ => break,
             };
@@ -166,19 +166,19 @@ impl Outgoing {
     /// # Errors
     /// The connection has failed and must be dropped.
     pub(super) fn send(&mut self, mut stream: impl Write) -> io::Result<Sent> {
-        let mut progress = false;
+        let mut made_progress = false;
         while let Some(rest) = self.released.get(self.sent_bytes..).filter(|rest| !rest.is_empty())
         {
             match stream.write(rest) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => {
                     self.sent_bytes += count;
-                    progress = true;
+                    made_progress = true;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.compact_sent();
-                    return Ok(Sent::Part { progress });
+                    return Ok(Sent::Part { made_progress });
                 }
                 Err(error) => return Err(error),
             }
@@ -258,7 +258,7 @@ impl Outgoing {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct OutputCursor {
     offset: usize,
-    barrier: usize,
+    barrier_index: usize,
 }
 
 /// The result of a send.
@@ -269,7 +269,7 @@ pub(super) enum Sent {
     /// The socket's send buffer is full.
     Part {
         /// Whether any bytes were sent.
-        progress: bool,
+        made_progress: bool,
     },
 }
 
@@ -302,8 +302,8 @@ mod tests {
         let cursor = outgoing.cursor();
         let replies = outgoing.replies(&mut buffers);
         replies.simple("b");
-        replies.reserve(Token(1), write_outcome);
-        replies.reserve(Token(2), write_outcome);
+        replies.defer(Token(1), write_outcome);
+        replies.defer(Token(2), write_outcome);
         replies.simple("c");
         outgoing.add_deferred_barriers(|token| awaited.push(token));
         outgoing.add_sync_barrier(cursor, Position(7));

@@ -65,9 +65,9 @@ const SPACE_BYTES_MIN: usize = 4 * 1024;
 /// 10,000 slow clients do not hold 32 KiB each.
 const PARTIAL_BYTES_MAX: usize = BUFFER_BYTES / 4;
 
-/// The capacity that an idle connection may keep in `Requests::spans` and `Requests::scratch`: 512 bytes each.
+/// The capacity that an idle connection may keep in `Requests::spans` and `Requests::inline_arguments`: 512 bytes each.
 const SPANS_KEPT_MAX: usize = 64;
-const SCRATCH_KEPT_BYTES_MAX: usize = 512;
+const INLINE_KEPT_BYTES_MAX: usize = 512;
 
 /// Look-ahead for prefetching stops at a request with more arguments, which is not worth parsing twice.
 const LOOKAHEAD_ARGUMENTS_MAX: u32 = 32;
@@ -154,12 +154,12 @@ pub struct Requests {
     arguments_remaining: usize,
     /// Whether the request that was returned last is still at the front of the buffer.
     has_returned_request: bool,
-    /// Whether the spans point into `scratch` rather than into `buffer`.
+    /// Whether the spans point into `inline_arguments` rather than into `buffer`.
     is_inline: bool,
     /// The byte ranges of the request's arguments, as far as they are decoded.
     spans: Vec<Span>,
     /// The unquoted arguments of an inline request.
-    scratch: Vec<u8>,
+    inline_arguments: Vec<u8>,
     bulk_bytes_max: usize,
     request_bytes_max: usize,
     /// How far the buffer has grown beyond the standard size. These bytes count against the pool's limit on growth.
@@ -179,7 +179,7 @@ impl Requests {
             has_returned_request: false,
             is_inline: false,
             spans: Vec::new(),
-            scratch: Vec::new(),
+            inline_arguments: Vec::new(),
             bulk_bytes_max: bulk_bytes_max.min(BULK_BYTES_MAX),
             request_bytes_max: REQUEST_BYTES_MAX,
             grown_bytes: 0,
@@ -199,8 +199,8 @@ impl Requests {
             // There is no buffer, or only a small one with a partial request. Move to a buffer of the standard size.
             let mut buffer = pool.take();
             buffer.resize(BUFFER_BYTES, 0);
-            let kept = self.buffer.get(self.start..self.end).unwrap_or_default();
-            buffer[..kept.len()].copy_from_slice(kept);
+            let unconsumed = self.buffer.get(self.start..self.end).unwrap_or_default();
+            buffer[..unconsumed.len()].copy_from_slice(unconsumed);
             self.buffer = buffer;
             self.rebase();
         } else if self.buffer.len() - self.end < SPACE_BYTES_MIN {
@@ -216,8 +216,8 @@ impl Requests {
     /// Doubles the buffer, up to the size that the longest request needs.
     #[cold]
     fn grow(&mut self, pool: &Buffers) -> Result<(), ProtocolError> {
-        let longest = self.request_bytes_max + REQUEST_BYTES_SLACK;
-        let growth = self.buffer.len().min(longest - self.buffer.len());
+        let buffer_bytes_max = self.request_bytes_max + REQUEST_BYTES_SLACK;
+        let growth = self.buffer.len().min(buffer_bytes_max - self.buffer.len());
         if !pool.may_grow(growth) {
             return Err(ProtocolError::Crowded);
         }
@@ -254,8 +254,11 @@ impl Requests {
         if !self.has_returned_request {
             return Ok(None);
         }
-        let source =
-            if self.is_inline { &self.scratch[..] } else { &self.buffer[self.start..self.offset] };
+        let source = if self.is_inline {
+            &self.inline_arguments[..]
+        } else {
+            &self.buffer[self.start..self.offset]
+        };
         Ok(Some(Arguments { source, spans: &self.spans }))
     }
 
@@ -270,17 +273,17 @@ impl Requests {
                 .filter(|(count, _)| input[offset] == b'*' && *count <= LOOKAHEAD_ARGUMENTS_MAX)?;
             let mut hint = PrefetchHint::default();
             for index in 0..count {
-                let (length, body) = parse_short_number_line(input, next + 1)?;
-                hint.last = input.get(body..body + length as usize)?;
+                let (length, body_offset) = parse_short_number_line(input, next + 1)?;
+                hint.last_argument = input.get(body_offset..body_offset + length as usize)?;
                 // The first argument after the name is usually a key. The next or the last one may be a field or member
                 // of it.
                 match index {
-                    1 => hint.key = hint.last,
-                    2 => hint.next = hint.last,
+                    1 => hint.key = hint.last_argument,
+                    2 => hint.after_key = hint.last_argument,
                     _ => {}
                 }
                 // Skip the argument and its CRLF.
-                next = body + length as usize + 2;
+                next = body_offset + length as usize + 2;
             }
             offset = next;
             Some(hint)
@@ -313,8 +316,8 @@ impl Requests {
         if outstanding == 0 && self.spans.capacity() > SPANS_KEPT_MAX {
             self.spans = Vec::new();
         }
-        if outstanding == 0 && self.scratch.capacity() > SCRATCH_KEPT_BYTES_MAX {
-            self.scratch = Vec::new();
+        if outstanding == 0 && self.inline_arguments.capacity() > INLINE_KEPT_BYTES_MAX {
+            self.inline_arguments = Vec::new();
         }
     }
 
@@ -325,7 +328,9 @@ impl Requests {
 
     /// Returns the memory that the decoder holds, including its vectors.
     pub fn memory_bytes(&self) -> usize {
-        self.buffer.capacity() + self.spans.capacity() * size_of::<Span>() + self.scratch.capacity()
+        self.buffer.capacity()
+            + self.spans.capacity() * size_of::<Span>()
+            + self.inline_arguments.capacity()
     }
 
     /// Adjusts the offsets after the unconsumed bytes have moved to the start of the buffer.
@@ -383,7 +388,7 @@ impl Requests {
     fn read_bulk_strings(&mut self, trust: Trust) -> Result<bool, ProtocolError> {
         let input = &self.buffer[..self.end];
         while self.arguments_remaining > 0 {
-            let Some((length, body)) = parse_length_line(input, self.offset)? else {
+            let Some((length, body_offset)) = parse_length_line(input, self.offset)? else {
                 return Ok(false);
             };
             if length > self.bulk_bytes_max {
@@ -392,7 +397,7 @@ impl Requests {
             if length > BULK_BYTES_STRANGER_MAX && trust == Trust::Stranger {
                 return Err(ProtocolError::LengthUnauthenticated);
             }
-            let end = body + length;
+            let end = body_offset + length;
             if end - self.start > self.request_bytes_max {
                 return Err(ProtocolError::RequestTooBig);
             }
@@ -402,9 +407,9 @@ impl Requests {
                 None => return Ok(false),
             }
             // Both offsets fit a `u32`: a request is at most `REQUEST_BYTES_MAX`, far below 4 GiB.
-            let (start, end) = ((body - self.start) as u32, (end - self.start) as u32);
+            let (start, end) = ((body_offset - self.start) as u32, (end - self.start) as u32);
             self.spans.push(Span { start, end });
-            self.offset = body + length + 2;
+            self.offset = body_offset + length + 2;
             self.arguments_remaining -= 1;
         }
         Ok(true)
@@ -420,13 +425,13 @@ impl Requests {
         };
         let line = &window[..length];
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        self.scratch.clear();
+        self.inline_arguments.clear();
         let mut rest = line;
-        while let Some(after) = inline::next_argument(rest, &mut self.scratch)? {
+        while let Some(after) = inline::next_argument(rest, &mut self.inline_arguments)? {
             // Both offsets fit a `u32`: unquoting never lengthens the text, and a line has at most `LINE_BYTES_MAX`
             // bytes.
             let start = self.spans.last().map_or(0, |span| span.end);
-            self.spans.push(Span { start, end: self.scratch.len() as u32 });
+            self.spans.push(Span { start, end: self.inline_arguments.len() as u32 });
             rest = after;
         }
         self.offset += length + 1;

@@ -16,7 +16,7 @@ use serde_bytes::ByteBuf;
 use twox_hash::XxHash3_64;
 
 use super::clients::ClientHandle;
-use super::completions::ConnectionKey;
+use super::completions::ConnectionId;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
@@ -102,7 +102,7 @@ impl SubscriptionKind {
 /// A channel's name or a pattern.
 type Name = Box<[u8]>;
 /// The subscribers of each channel or pattern, by client id.
-type SubscribersByName = BTreeMap<Name, BTreeMap<u64, ConnectionKey>>;
+type SubscribersByName = BTreeMap<Name, BTreeMap<u64, ConnectionId>>;
 
 /// The subscriptions of one client.
 #[derive(Debug, Default)]
@@ -169,21 +169,24 @@ impl Table {
     }
 
     /// Adds a subscription. Returns `false` if the table is full.
-    fn add(&mut self, kind: SubscriptionKind, name: &Name, key: ConnectionKey) -> bool {
+    fn add(&mut self, kind: SubscriptionKind, name: &Name, connection_id: ConnectionId) -> bool {
         // The name is stored twice: here and in the client's own set.
         let bytes = SUBSCRIPTION_BYTES + 2 * name.len();
         if self.bytes + bytes > TABLE_BYTES_MAX {
             return false;
         }
         self.bytes += bytes;
-        self.subscribers_mut(kind).entry(name.clone()).or_default().insert(key.id, key);
+        self.subscribers_mut(kind)
+            .entry(name.clone())
+            .or_default()
+            .insert(connection_id.client_id, connection_id);
         true
     }
 
-    fn remove(&mut self, kind: SubscriptionKind, name: &[u8], key: ConnectionKey) {
+    fn remove(&mut self, kind: SubscriptionKind, name: &[u8], connection_id: ConnectionId) {
         let subscribers_by_name = self.subscribers_mut(kind);
         let Some(clients) = subscribers_by_name.get_mut(name) else { return };
-        if clients.remove(&key.id).is_none() {
+        if clients.remove(&connection_id.client_id).is_none() {
             return;
         }
         if clients.is_empty() {
@@ -206,17 +209,18 @@ impl Subscriptions {
 
     /// Returns the receivers of a message on `channel`, in Redis' order: first the channel's subscribers, then the
     /// subscribers of each matching pattern, with that pattern.
-    pub(super) fn receivers(&self, channel: &[u8]) -> Vec<(ConnectionKey, Option<Name>)> {
+    pub(super) fn receivers(&self, channel: &[u8]) -> Vec<(ConnectionId, Option<Name>)> {
         let table = self.0.lock();
         if let Some(channel) = channel.strip_prefix(SHARD_PREFIX) {
             let clients = table.shard_channels.get(channel).into_iter().flat_map(BTreeMap::values);
-            return clients.map(|key| (*key, None)).collect();
+            return clients.map(|connection_id| (*connection_id, None)).collect();
         }
         let exact = table.channels.get(channel).into_iter().flat_map(BTreeMap::values);
-        let exact = exact.map(|key| (*key, None));
+        let exact = exact.map(|connection_id| (*connection_id, None));
         let patterns = table.patterns.iter().filter(|(name, _)| glob::matches(name, channel));
-        let matching = patterns
-            .flat_map(|(name, clients)| clients.values().map(|key| (*key, Some(name.clone()))));
+        let matching = patterns.flat_map(|(name, clients)| {
+            clients.values().map(|connection_id| (*connection_id, Some(name.clone())))
+        });
         exact.chain(matching).collect()
     }
 
@@ -224,9 +228,9 @@ impl Subscriptions {
     pub(super) fn subscribe(
         &self,
         kind: SubscriptionKind,
-        key: ConnectionKey,
+        connection_id: ConnectionId,
         handle: &ClientHandle,
-        subscribed: &mut ClientSubscriptions,
+        client_subscriptions: &mut ClientSubscriptions,
         names: Arguments<'_>,
         replies: &mut Replies,
     ) {
@@ -241,19 +245,19 @@ impl Subscriptions {
                 break;
             }
             let name = Name::from(name);
-            if !subscribed.names_mut(kind).contains(&name) {
-                if !table.add(kind, &name, key) {
+            if !client_subscriptions.names_mut(kind).contains(&name) {
+                if !table.add(kind, &name, connection_id) {
                     replies.error("ERR the subscriptions on this node use too much memory");
                     break;
                 }
-                subscribed.names_mut(kind).insert(name.clone());
+                client_subscriptions.names_mut(kind).insert(name.clone());
             }
             replies.push(3);
             replies.bulk(kind.subscribe_reply_name());
             replies.bulk(&name);
-            replies.count(subscribed.confirmation_count(kind));
+            replies.count(client_subscriptions.confirmation_count(kind));
         }
-        subscribed.report_counts(handle);
+        client_subscriptions.report_counts(handle);
     }
 
     /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`. Without names, removes all of the client's subscriptions of
@@ -261,58 +265,65 @@ impl Subscriptions {
     pub(super) fn unsubscribe(
         &self,
         kind: SubscriptionKind,
-        key: ConnectionKey,
+        connection_id: ConnectionId,
         handle: &ClientHandle,
-        subscribed: &mut ClientSubscriptions,
+        client_subscriptions: &mut ClientSubscriptions,
         names: Arguments<'_>,
         replies: &mut Replies,
     ) {
         let confirmation = kind.unsubscribe_reply_name();
         let mut table = self.0.lock();
-        let mut unsubscribe_from = |name: &[u8], subscribed: &mut ClientSubscriptions| {
-            if subscribed.names_mut(kind).remove(name) {
-                table.remove(kind, name, key);
+        let mut unsubscribe_from = |name: &[u8], client_subscriptions: &mut ClientSubscriptions| {
+            if client_subscriptions.names_mut(kind).remove(name) {
+                table.remove(kind, name, connection_id);
             }
             replies.push(3);
             replies.bulk(confirmation);
             replies.bulk(name);
-            replies.count(subscribed.confirmation_count(kind));
+            replies.count(client_subscriptions.confirmation_count(kind));
         };
         if !names.is_empty() {
-            names.iter().for_each(|name| unsubscribe_from(name, subscribed));
+            names.iter().for_each(|name| unsubscribe_from(name, client_subscriptions));
         } else {
-            let all: Vec<Name> = subscribed.names_mut(kind).iter().cloned().collect();
-            all.iter().for_each(|name| unsubscribe_from(name, subscribed));
+            let all: Vec<Name> = client_subscriptions.names_mut(kind).iter().cloned().collect();
+            all.iter().for_each(|name| unsubscribe_from(name, client_subscriptions));
             if all.is_empty() {
                 replies.push(3);
                 replies.bulk(confirmation);
                 replies.null();
-                replies.count(subscribed.confirmation_count(kind));
+                replies.count(client_subscriptions.confirmation_count(kind));
             }
         }
-        subscribed.report_counts(handle);
+        client_subscriptions.report_counts(handle);
     }
 
     /// Removes all of a client's subscriptions.
     pub(super) fn remove_client(
         &self,
-        key: ConnectionKey,
+        connection_id: ConnectionId,
         handle: &ClientHandle,
-        subscribed: &mut ClientSubscriptions,
+        client_subscriptions: &mut ClientSubscriptions,
     ) {
-        if subscribed.count() == 0 {
+        if client_subscriptions.count() == 0 {
             return;
         }
         let mut table = self.0.lock();
-        let ClientSubscriptions { channels, patterns, shard_channels } = std::mem::take(subscribed);
-        channels.iter().for_each(|name| table.remove(SubscriptionKind::Channel, name, key));
-        patterns.iter().for_each(|name| table.remove(SubscriptionKind::Pattern, name, key));
-        shard_channels.iter().for_each(|name| table.remove(SubscriptionKind::Shard, name, key));
-        subscribed.report_counts(handle);
+        let ClientSubscriptions { channels, patterns, shard_channels } =
+            std::mem::take(client_subscriptions);
+        channels
+            .iter()
+            .for_each(|name| table.remove(SubscriptionKind::Channel, name, connection_id));
+        patterns
+            .iter()
+            .for_each(|name| table.remove(SubscriptionKind::Pattern, name, connection_id));
+        shard_channels
+            .iter()
+            .for_each(|name| table.remove(SubscriptionKind::Shard, name, connection_id));
+        client_subscriptions.report_counts(handle);
     }
 
     /// Adds these subscriptions to the result of a `PUBSUB` query.
-    pub(super) fn tally(&self, query: &SubscriptionQuery, tally: &mut Tally) {
+    pub(super) fn tally(&self, query: &SubscriptionQuery, add_to_tally: &mut Tally) {
         let table = self.0.lock();
         let channels_of =
             |sharded: bool| if sharded { &table.shard_channels } else { &table.channels };
@@ -321,18 +332,18 @@ impl Subscriptions {
                 let wanted =
                     |name: &&Name| pattern.as_ref().is_none_or(|it| glob::matches(it, name));
                 let names = channels_of(*sharded).keys().filter(wanted);
-                tally.names.extend(names.map(|name| ByteBuf::from(name.to_vec())));
+                add_to_tally.names.extend(names.map(|name| ByteBuf::from(name.to_vec())));
             }
             SubscriptionQuery::Subscribers { sharded, channels } => {
                 let count = |name: &ByteBuf| {
                     channels_of(*sharded).get(name.as_slice()).map_or(0, BTreeMap::len)
                 };
-                tally.add_counts(channels.iter().map(count));
+                add_to_tally.add_counts(channels.iter().map(count));
             }
             SubscriptionQuery::Patterns => {
                 // Only the number of distinct patterns in the cluster matters, so report a short hash of each.
                 let hash = |name: &Name| ByteBuf::from(XxHash3_64::oneshot(name).to_le_bytes());
-                tally.names.extend(table.patterns.keys().map(hash));
+                add_to_tally.names.extend(table.patterns.keys().map(hash));
             }
         }
     }
@@ -375,8 +386,8 @@ mod tests {
             let kind =
                 if rng.bool() { SubscriptionKind::Channel } else { SubscriptionKind::Pattern };
             let name = Name::from(&b"abcdef"[..rng.usize(0..6)]);
-            let key = ConnectionKey { loop_index: 0, index: 0, id: rng.u64(0..4) };
-            let entry = (kind == SubscriptionKind::Channel, name.clone(), key.id);
+            let key = ConnectionId { loop_index: 0, index: 0, client_id: rng.u64(0..4) };
+            let entry = (kind == SubscriptionKind::Channel, name.clone(), key.client_id);
             if model.contains(&entry) {
                 table.remove(kind, &name, key);
                 // A second removal must change nothing.
@@ -395,7 +406,7 @@ mod tests {
         for (is_channel, name, id) in model {
             let kind =
                 if is_channel { SubscriptionKind::Channel } else { SubscriptionKind::Pattern };
-            table.remove(kind, &name, ConnectionKey { loop_index: 0, index: 0, id });
+            table.remove(kind, &name, ConnectionId { loop_index: 0, index: 0, client_id: id });
         }
         assert_eq!((table.bytes, table.channels.len(), table.patterns.len()), (0, 0, 0));
     }

@@ -33,11 +33,11 @@ pub(super) enum RequestDisposition {
 
 /// A command whose reply is deferred.
 #[derive(Debug)]
-struct Pending {
+struct DeferredCommand {
     token: Token,
     command: &'static Command,
     argument_count: usize,
-    began: Instant,
+    began_at: Instant,
     /// `None` while the slow log is off.
     excerpt: Option<Excerpt>,
 }
@@ -46,27 +46,27 @@ struct Pending {
 #[derive(Debug)]
 pub(super) struct Recorder {
     /// When the current command began.
-    began: Instant,
-    pending: VecDeque<Pending>,
+    command_began_at: Instant,
+    deferred: VecDeque<DeferredCommand>,
     /// The open transaction's commands, with their text for monitors.
     queued: Vec<(&'static Command, Option<String>)>,
 }
 
 impl Recorder {
     pub(super) fn new() -> Self {
-        Self { began: Instant::now(), pending: VecDeque::new(), queued: Vec::new() }
+        Self { command_began_at: Instant::now(), deferred: VecDeque::new(), queued: Vec::new() }
     }
 
     /// Starts the clock for a tick. A connection executes again only after all its deferred replies have arrived, so no
     /// pending command is lost here.
     pub(super) fn begin_tick(&mut self) {
-        self.pending.clear();
-        self.began = Instant::now();
+        self.deferred.clear();
+        self.command_began_at = Instant::now();
     }
 
     /// When the last command ended.
     pub(super) fn last_command_end(&self) -> Instant {
-        self.began
+        self.command_began_at
     }
 
     /// Reports a request that has just been handled. The last argument is `Replies::position` from before the request.
@@ -82,7 +82,7 @@ impl Recorder {
         replies: &Replies,
         (reply_offset, deferred_index): (usize, usize),
     ) {
-        let began = std::mem::replace(&mut self.began, Instant::now());
+        let began_at = std::mem::replace(&mut self.command_began_at, Instant::now());
         let reply = replies.as_bytes().get(reply_offset..).unwrap_or_default();
         let is_error = reply.first() == Some(&b'-');
         let monitor_text = |command| {
@@ -103,21 +103,21 @@ impl Recorder {
         if !self.queued.is_empty() {
             self.end_transaction(shared, client, command.verb, is_error);
         }
-        if let Some(quoted) = monitor_text(command) {
-            shared.monitors.add_line(client, &quoted);
+        if let Some(monitor_line) = monitor_text(command) {
+            shared.monitors.add_line(client, &monitor_line);
         }
         if let Some(token) = replies.deferred_token(deferred_index) {
             let is_slowlog_on = shared.slowlog.threshold_micros() >= 0;
             let excerpt = is_slowlog_on.then(|| Excerpt::of(command, arguments));
-            return self.pending.push_back(Pending {
+            return self.deferred.push_back(DeferredCommand {
                 token,
                 command,
                 argument_count: arguments.len(),
-                began,
+                began_at,
                 excerpt,
             });
         }
-        let took = self.began.saturating_duration_since(began);
+        let took = self.command_began_at.saturating_duration_since(began_at);
         shared.thread.stats.count_call(command, arguments.len(), took, reply);
         if shared.slowlog.is_slow(took) {
             shared.slowlog.add(client, took, Excerpt::of(command, arguments));
@@ -132,15 +132,15 @@ impl Recorder {
         token: Token,
         reply: &[u8],
     ) {
-        let position = self.pending.iter().position(|it| it.token == token);
-        let Some(pending) = position.and_then(|index| self.pending.remove(index)) else { return };
-        let took = pending.began.elapsed();
-        shared.thread.stats.count_call(pending.command, pending.argument_count, took, reply);
-        if let Some(excerpt) = pending.excerpt.filter(|_| shared.slowlog.is_slow(took)) {
+        let position = self.deferred.iter().position(|it| it.token == token);
+        let Some(deferred) = position.and_then(|index| self.deferred.remove(index)) else { return };
+        let took = deferred.began_at.elapsed();
+        shared.thread.stats.count_call(deferred.command, deferred.argument_count, took, reply);
+        if let Some(excerpt) = deferred.excerpt.filter(|_| shared.slowlog.is_slow(took)) {
             shared.slowlog.add(client, took, excerpt);
         }
-        if self.pending.is_empty() {
-            self.pending.shrink_to(IDLE_CAPACITY_MAX);
+        if self.deferred.is_empty() {
+            self.deferred.shrink_to(IDLE_CAPACITY_MAX);
         }
     }
 
@@ -155,9 +155,11 @@ impl Recorder {
     ) {
         match verb {
             Verb::Exec if !is_error => {
-                for (command, quoted) in &self.queued {
+                for (command, monitor_line) in &self.queued {
                     shared.thread.stats.count_queued_call(command);
-                    quoted.iter().for_each(|quoted| shared.monitors.add_line(client, quoted));
+                    monitor_line
+                        .iter()
+                        .for_each(|monitor_line| shared.monitors.add_line(client, monitor_line));
                 }
             }
             // A nested `MULTI` or `WATCH` leaves the transaction open.

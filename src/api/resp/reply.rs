@@ -7,7 +7,7 @@
 //! An aggregate is written as a header followed by its elements: `map(2)` must be followed by two keys and two values.
 //! Nothing enforces that count, except each command's tests. The replies to a connection's pipeline accumulate here, so
 //! that they can be sent in one write. A *deferred* reply, whose outcome the shard delivers later, reserves its
-//! position with `Replies::reserve` or [`Replies::later`].
+//! position with `Replies::defer` or [`Replies::later`].
 //!
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 
@@ -46,17 +46,17 @@ pub(super) struct DeferredReply {
     /// The request that it answers.
     pub(super) token: Token,
     protocol: Protocol,
-    write: EncodeDeferred,
+    encode: EncodeDeferred,
     /// Whether `CLIENT REPLY` has suppressed this reply.
     is_suppressed: bool,
 }
 
 impl DeferredReply {
     /// Encodes the reply. The result is empty if the reply is suppressed.
-    pub(super) fn write(self, outcome: Outcome) -> Vec<u8> {
+    pub(super) fn encode(self, outcome: Outcome) -> Vec<u8> {
         let mut replies = Replies::new(Vec::new(), self.protocol);
         // Run the callback even for a suppressed reply, because it may have side effects.
-        (self.write)(outcome, &mut replies);
+        (self.encode)(outcome, &mut replies);
         if self.is_suppressed { Vec::new() } else { replies.into_buffer() }
     }
 }
@@ -77,18 +77,18 @@ impl Replies {
     /// Reserves the position of a deferred reply to the request with this token. `write` encodes the reply once the
     /// shard answers. Only this reply and the ones after it wait.
     pub fn later(&mut self, token: Token, write: impl FnOnce(Reply, &mut Self) + Send + 'static) {
-        self.reserve(token, |outcome, replies| write(outcome.into(), replies));
+        self.defer(token, |outcome, replies| write(outcome.into(), replies));
     }
 
-    /// Like `later`, for a `write` that takes the task's `Outcome` instead of the public `Reply`.
-    pub(super) fn reserve(
+    /// Like `later`, for a `encode` that takes the task's `Outcome` instead of the public `Reply`.
+    pub(super) fn defer(
         &mut self,
         token: Token,
-        write: impl FnOnce(Outcome, &mut Self) + Send + 'static,
+        encode: impl FnOnce(Outcome, &mut Self) + Send + 'static,
     ) {
         let (offset, protocol) = (self.bytes.len(), self.protocol);
-        let write = Box::new(write);
-        self.deferred.push(DeferredReply { offset, token, protocol, write, is_suppressed: false });
+        let encode = Box::new(encode);
+        self.deferred.push(DeferredReply { offset, token, protocol, encode, is_suppressed: false });
     }
 
     /// Drains the deferred replies, in order.
@@ -144,9 +144,9 @@ impl Replies {
 
     /// Suppresses all replies written since the given position. A suppressed deferred reply is still awaited, so that
     /// the client's next request stays ordered after it.
-    pub(super) fn suppress(&mut self, (length, deferred): (usize, usize)) {
+    pub(super) fn suppress(&mut self, (length, deferred_count): (usize, usize)) {
         self.bytes.truncate(length);
-        for deferred in self.deferred.iter_mut().skip(deferred) {
+        for deferred in self.deferred.iter_mut().skip(deferred_count) {
             (deferred.offset, deferred.is_suppressed) = (length, true);
         }
     }

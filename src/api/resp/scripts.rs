@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::command::Command;
-use super::loading::Gate;
+use super::loading::GateDecision;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::shared::Shared;
@@ -33,19 +33,19 @@ pub(super) struct ScriptLookup {
     /// The SHA-1 hashes of the requested scripts, sorted.
     shas: Vec<Sha>,
     /// When the lookup ended. `None` before the first lookup; the `OnceLock` is empty while a lookup runs.
-    ended: Option<Arc<OnceLock<Instant>>>,
+    ended_at: Option<Arc<OnceLock<Instant>>>,
     is_holding: bool,
 }
 
 impl ScriptLookup {
     /// Holds a request until the peers have been queried for the missing scripts that it names.
     #[inline]
-    pub(super) fn admit(&mut self, scripts: &Arc<Scripts>, call: Call<'_, '_>) -> Gate {
+    pub(super) fn admit(&mut self, scripts: &Arc<Scripts>, call: Call<'_, '_>) -> GateDecision {
         let was_holding = std::mem::take(&mut self.is_holding);
         let (first_sha_index, sha_count_max) = match call.command.run {
             Some(Run::Eval { by_sha: true }) => (1, 1),
-            Some(Run::Script) if call.command.own_name() == "exists" => (2, usize::MAX),
-            _ => return Gate::Execute,
+            Some(Run::Script) if call.command.short_name() == "exists" => (2, usize::MAX),
+            _ => return GateDecision::Execute,
         };
         let names = call.arguments.skip(first_sha_index);
         let shas = names.iter().take(sha_count_max).filter_map(Sha::parse);
@@ -53,7 +53,7 @@ impl ScriptLookup {
             shas.filter(|sha| scripts.get(sha).is_none()).take(LOOKUP_SHAS_MAX).collect();
         self.is_holding =
             !missing.is_empty() && self.must_wait_for_lookup(scripts, missing, was_holding);
-        if self.is_holding { Gate::Hold } else { Gate::Execute }
+        if self.is_holding { GateDecision::Hold } else { GateDecision::Execute }
     }
 
     /// Whether the last request is held.
@@ -72,22 +72,25 @@ impl ScriptLookup {
     ) -> bool {
         let is_already_requested =
             was_holding || missing.iter().all(|it| self.shas.binary_search(it).is_ok());
-        match self.ended.as_ref().filter(|_| is_already_requested).map(|ended| ended.get()) {
+        match self.ended_at.as_ref().filter(|_| is_already_requested).map(|ended_at| ended_at.get())
+        {
             // The lookup is still running.
             Some(None) => return true,
             // The lookup did not find the scripts, so execute the request without them.
-            Some(Some(ended)) if was_holding || ended.elapsed() < MISS_CACHE_TIME => return false,
+            Some(Some(ended_at)) if was_holding || ended_at.elapsed() < MISS_CACHE_TIME => {
+                return false;
+            }
             // There is no peer to ask.
-            _ if !scripts.are_shared() => return false,
+            _ if !scripts.may_find_at_peers() => return false,
             _ => {}
         }
         missing.sort_unstable();
         missing.dedup();
-        let (fetch, ended) = (Arc::clone(scripts).fetch(missing.clone()), Arc::default());
-        (self.shas, self.ended) = (missing, Some(Arc::clone(&ended)));
+        let (fetch, ended_at) = (Arc::clone(scripts).fetch(missing.clone()), Arc::default());
+        (self.shas, self.ended_at) = (missing, Some(Arc::clone(&ended_at)));
         task::spawn(async move {
             fetch.await;
-            ended.get_or_init(Instant::now);
+            ended_at.get_or_init(Instant::now);
         });
         true
     }
@@ -127,16 +130,16 @@ pub(super) fn answer(
     let Some((message, answer)) = execute_subcommand(scripts, command, rest, replies) else {
         return;
     };
-    if !scripts.are_shared() {
+    if !scripts.may_find_at_peers() {
         return answer.write(replies);
     }
-    let announced = Arc::clone(scripts).announce(message);
+    let announcement = Arc::clone(scripts).announce(message);
     if is_in_transaction {
-        task::spawn(announced);
+        task::spawn(announcement);
         return answer.write(replies);
     }
     shared.reply_later(replies, async move {
-        announced.await;
+        announcement.await;
         answer
     });
 }
@@ -152,7 +155,7 @@ fn execute_subcommand(
     let is_flush_option = |argument: &[u8]| {
         argument.eq_ignore_ascii_case(b"sync") || argument.eq_ignore_ascii_case(b"async")
     };
-    match command.own_name() {
+    match command.short_name() {
         "load" => match compile(scripts, rest.at(0)) {
             Ok(script) => {
                 let sha = Answer::bulk(script.sha());

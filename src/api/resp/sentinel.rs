@@ -77,7 +77,7 @@ pub(super) fn answer(
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) {
-    let (node, subcommand) = (shared.node().clone(), command.own_name());
+    let (node, subcommand) = (shared.node().clone(), command.short_name());
     let mut names = master_names(&node);
     if let Some(wanted) = arguments.get(2) {
         names.retain(|name| name.as_bytes() == wanted);

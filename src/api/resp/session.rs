@@ -33,15 +33,15 @@ use super::clients::{ClientHandle, NAME_BYTES_MAX, valid_name};
 use super::command::{
     Command, CommandLookupCache, Flags, Refusal, Variant, Verb, error_with_argument,
 };
-use super::completions::{ConnectionKey, WaitResult};
-use super::loading::{Gate, LoadingGate, loading_error};
+use super::completions::{ConnectionId, WaitResult};
+use super::loading::{GateDecision, LoadingGate, loading_error};
 use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{self, ClientSubscriptions, SubscriptionKind};
 use super::recorder::{Recorder, RequestDisposition};
 use super::reply::{Protocol, Replies};
 use super::reply_window::ReplyWindow;
 use super::scripts::{self, ScriptLookup};
-use super::shared::{Shared, is_cluster};
+use super::shared::{Shared, is_partitioned_node};
 use super::waiting::{BlockingCommand, Precedence, UNBLOCKED};
 use super::{cluster, describe, info, pubsub_query, sentinel, timing, tools, watch};
 use crate::protocol::command::context::COPY_LIBRARY;
@@ -49,7 +49,7 @@ use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::Mode;
-use crate::protocol::order::{InFlightTasks, Place};
+use crate::protocol::order::{ExecutionSite, InFlightTasks};
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::prefetch::{GROUP, GROUP_MIN};
 use crate::protocol::wire::outcome::Outcome;
@@ -131,8 +131,8 @@ enum SessionFlow {
     Continue,
     /// Pause until a write has replicated.
     Wait(Wait),
-    /// Run the command stored in [`Session::blocking`].
-    Block,
+    /// Run the command stored in [`Session::blocking_command`].
+    StartBlocking,
     /// The command's reply is deferred, and the next command must wait for it, as after `CLIENT KILL`.
     AwaitReply,
     Close,
@@ -144,7 +144,7 @@ enum SessionFlow {
 #[derive(Debug)]
 pub struct Session {
     handle: Arc<ClientHandle>,
-    authenticated: bool,
+    is_authenticated: bool,
     protocol: Protocol,
     reply_mode: ReplyMode,
     /// Whether the client has identified itself as an import or a restore, with the library name [`COPY_LIBRARY`].
@@ -163,31 +163,35 @@ pub struct Session {
     pub(super) reply_window: ReplyWindow,
     transaction: Transaction,
     /// The blocking command that has to end before the next request.
-    pub(super) blocking: Option<Box<BlockingCommand>>,
+    pub(super) blocking_command: Option<Box<BlockingCommand>>,
     /// Delays this client's commands while other clients are blocked on the same keys and must be served first.
     pub(super) precedence: Precedence,
     /// Identifies the session's connection.
-    pub(super) key: ConnectionKey,
+    pub(super) connection_id: ConnectionId,
     /// Whether the next request is waiting for a shard's lock.
     pub(super) waits_for_lock: bool,
-    subscribed: ClientSubscriptions,
+    subscriptions: ClientSubscriptions,
     command_cache: CommandLookupCache,
     /// Reports the commands to the statistics, the slow log and the monitors.
     pub(super) recorder: Recorder,
     /// Delays requests while the node catches up or its disk is behind.
-    loading: LoadingGate,
+    loading_gate: LoadingGate,
     /// Delays requests while a script is fetched from the peers.
     script_lookup: ScriptLookup,
     /// Which latency histogram this tick's commands count towards: the greatest of their classes, if any was executed.
-    pub(super) executed_class: Option<CommandClass>,
+    pub(super) latency_class: Option<CommandClass>,
 }
 
 impl Session {
     /// Creates the session of a client that has just connected.
-    pub(super) fn new(shared: &Shared, handle: Arc<ClientHandle>, key: ConnectionKey) -> Self {
+    pub(super) fn new(
+        shared: &Shared,
+        handle: Arc<ClientHandle>,
+        connection_id: ConnectionId,
+    ) -> Self {
         Self {
             handle,
-            authenticated: shared.settings().password.is_none(),
+            is_authenticated: shared.settings().password.is_none(),
             protocol: Protocol::default(),
             reply_mode: ReplyMode::On,
             is_importing: false,
@@ -198,28 +202,32 @@ impl Session {
             has_published: false,
             reply_window: ReplyWindow::default(),
             transaction: Transaction::default(),
-            blocking: None,
+            blocking_command: None,
             precedence: Precedence::default(),
-            key,
+            connection_id,
             waits_for_lock: false,
-            subscribed: ClientSubscriptions::default(),
+            subscriptions: ClientSubscriptions::default(),
             command_cache: CommandLookupCache::default(),
             recorder: Recorder::new(),
-            loading: LoadingGate::default(),
+            loading_gate: LoadingGate::default(),
             script_lookup: ScriptLookup::default(),
-            executed_class: None,
+            latency_class: None,
         }
     }
 
     /// Called on a disconnect or `RESET`.
     pub(super) fn end_subscriptions_and_monitoring(&mut self, shared: &Shared) {
-        shared.subscriptions.remove_client(self.key, &self.handle, &mut self.subscribed);
-        shared.monitors.set_monitoring(self.key, false);
+        shared.subscriptions.remove_client(
+            self.connection_id,
+            &self.handle,
+            &mut self.subscriptions,
+        );
+        shared.monitors.set_monitoring(self.connection_id, false);
     }
 
     /// Whether the next request is held, and should be retried after a pause.
-    pub(super) fn is_holding(&self) -> bool {
-        self.waits_for_lock || self.loading.is_holding() || self.script_lookup.is_holding()
+    pub(super) fn is_request_held(&self) -> bool {
+        self.waits_for_lock || self.loading_gate.is_holding() || self.script_lookup.is_holding()
     }
 
     /// Returns the client's protocol version.
@@ -238,19 +246,19 @@ impl Session {
         requests: &mut Requests,
         replies: &mut Replies,
     ) -> Pause {
-        let mut executed = 0;
+        let mut executed_count = 0;
         let mut last_command = None;
         self.in_flight = InFlightTasks::default();
         self.recorder.begin_tick();
-        let mut prefetched_until = 0;
+        let mut next_prefetch_index = 0;
         let pause = loop {
             if replies.len() >= REPLIES_BYTES_MAX
                 || replies.deferred_count() >= self.reply_window.limit()
             {
                 break Pause::Full;
             }
-            if executed >= prefetched_until {
-                prefetched_until = executed + self.prefetch(batch, requests).max(1);
+            if executed_count >= next_prefetch_index {
+                next_prefetch_index = executed_count + self.prefetch(batch, requests).max(1);
             }
             let arguments = match requests.next(self.trust()) {
                 Ok(Some(arguments)) => arguments,
@@ -262,8 +270,8 @@ impl Session {
                     break Pause::Close;
                 }
             };
-            executed += 1;
-            batch.count(1);
+            executed_count += 1;
+            batch.count_commands(1);
             let flow = self.handle_request(shared, batch, arguments, replies, &mut last_command);
             // Queue the messages now. After a script that has executed here, the batch still has the shard's lock, so
             // its messages are queued before another event loop can execute a later write at that shard.
@@ -273,18 +281,18 @@ impl Session {
             }
             match flow {
                 SessionFlow::Continue => {}
-                SessionFlow::Block | SessionFlow::AwaitReply => break Pause::Full,
+                SessionFlow::StartBlocking | SessionFlow::AwaitReply => break Pause::Full,
                 SessionFlow::Wait(wait) => break Pause::Wait(wait),
                 SessionFlow::Close => break Pause::Close,
                 SessionFlow::Retry => {
                     requests.put_back();
-                    executed -= 1;
+                    executed_count -= 1;
                     break Pause::Full;
                 }
             }
         };
-        shared.thread.stats.counters.commands.add(executed);
-        self.handle.set_queued_count(self.transaction.length());
+        shared.thread.stats.counters.commands.add(executed_count);
+        self.handle.set_queued_count(self.transaction.queued_count());
         if let Some(command) = last_command {
             self.handle.active(command, self.protocol, self.recorder.last_command_end());
         }
@@ -297,7 +305,7 @@ impl Session {
     fn prefetch(&self, batch: &mut Batch<'_>, requests: &Requests) -> u64 {
         // Prefetching is useless if this thread will not read the keys (the client has not authenticated, or the mode
         // is strong), or if they are stored under other names (outside database 0).
-        if !self.authenticated
+        if !self.is_authenticated
             || batch.requests.router.mode() != Mode::Eventual
             || self.handle.database() != Database::DEFAULT
         {
@@ -332,7 +340,7 @@ impl Session {
     }
 
     /// Answers the blocking command.
-    pub(super) fn on_unblocked(&mut self, outcome: &Outcome, replies: &mut Replies) {
+    pub(super) fn on_blocking_finished(&mut self, outcome: &Outcome, replies: &mut Replies) {
         self.writes.record(outcome);
         if self.reply_mode == ReplyMode::On {
             outcome.write(replies);
@@ -342,7 +350,7 @@ impl Session {
 
     /// Which size limits apply to the client's requests. They are tighter before it has authenticated.
     fn trust(&self) -> Trust {
-        if self.authenticated { Trust::Authenticated } else { Trust::Stranger }
+        if self.is_authenticated { Trust::Authenticated } else { Trust::Stranger }
     }
 
     /// Executes one request, and suppresses its reply if `CLIENT REPLY` says so. Sets `last_command`, which `CLIENT
@@ -356,17 +364,17 @@ impl Session {
         replies: &mut Replies,
         last_command: &mut Option<&'static str>,
     ) -> SessionFlow {
-        let start = replies.position();
+        let reply_start = replies.position();
         let lookup = self.command_cache.find(arguments);
         // Subscription confirmations are sent regardless of `CLIENT REPLY`.
-        let executes_now = self.authenticated && !self.transaction.is_open();
+        let executes_now = self.is_authenticated && !self.transaction.is_open();
         let always_replies = executes_now
             && lookup.as_ref().is_ok_and(|command| command.verb.changes_subscriptions());
         let admission = match lookup {
-            Ok(command) if self.authenticated => {
+            Ok(command) if self.is_authenticated => {
                 self.admit(shared, batch, Call { command, arguments })
             }
-            _ => Gate::Execute,
+            _ => GateDecision::Execute,
         };
         // For the statistics, a request counts as rejected unless it gets as far as being queued or executed.
         let mut disposition = RequestDisposition::Rejected(match lookup {
@@ -374,9 +382,9 @@ impl Session {
             Err(_) => None,
         });
         let flow = match lookup {
-            _ if admission == Gate::Hold => SessionFlow::Retry,
-            Ok(command) if admission == Gate::Refuse => {
-                self.transaction.on_not_served(command);
+            _ if admission == GateDecision::Hold => SessionFlow::Retry,
+            Ok(command) if admission == GateDecision::Refuse => {
+                self.transaction.on_loading_refusal(command);
                 replies.error(loading_error());
                 SessionFlow::Continue
             }
@@ -386,7 +394,7 @@ impl Session {
                 replies.error(subscriber_mode_error(command.name));
                 SessionFlow::Continue
             }
-            Ok(command) if self.authenticated || command.flags.has(Flags::NO_AUTH) => {
+            Ok(command) if self.is_authenticated || command.flags.has(Flags::NO_AUTH) => {
                 *last_command = Some(command.name);
                 disposition = if self.should_queue(command) {
                     RequestDisposition::Queued(command)
@@ -395,7 +403,7 @@ impl Session {
                 };
                 let flow = self.execute(shared, batch, command, arguments, replies);
                 if !matches!(flow, SessionFlow::Retry) {
-                    self.executed_class = self.executed_class.max(Some(timing::class_of(command)));
+                    self.latency_class = self.latency_class.max(Some(timing::class_of(command)));
                 }
                 flow
             }
@@ -406,14 +414,24 @@ impl Session {
             Err(refusal) => self.on_refusal(shared, refusal, arguments, replies, last_command),
         };
         if !matches!(flow, SessionFlow::Retry) {
-            self.recorder.record(shared, &self.handle, disposition, arguments, replies, start);
+            self.recorder.record(
+                shared,
+                &self.handle,
+                disposition,
+                arguments,
+                replies,
+                reply_start,
+            );
         }
         if self.reply_mode != ReplyMode::On {
             if !always_replies {
-                replies.suppress(start);
+                replies.suppress(reply_start);
             }
             // A command that waits or is retried has not used up a `CLIENT REPLY SKIP` yet.
-            if !matches!(flow, SessionFlow::Wait(_) | SessionFlow::Block | SessionFlow::Retry) {
+            if !matches!(
+                flow,
+                SessionFlow::Wait(_) | SessionFlow::StartBlocking | SessionFlow::Retry
+            ) {
                 self.advance_reply_mode();
             }
         }
@@ -423,9 +441,14 @@ impl Session {
     /// Decides whether a command executes now, is held, or is refused with `-LOADING`. It may have to wait because the
     /// node is catching up, its disk is behind, or it has to fetch the command's script.
     #[inline]
-    fn admit(&mut self, shared: &Shared, batch: &mut Batch<'_>, call: Call<'static, '_>) -> Gate {
-        match self.loading.admit(batch, &self.handle, call.command, call.arguments.len()) {
-            Gate::Execute => self.script_lookup.admit(&shared.node().redis().scripts, call),
+    fn admit(
+        &mut self,
+        shared: &Shared,
+        batch: &mut Batch<'_>,
+        call: Call<'static, '_>,
+    ) -> GateDecision {
+        match self.loading_gate.admit(batch, &self.handle, call.command, call.arguments.len()) {
+            GateDecision::Execute => self.script_lookup.admit(&shared.node().redis().scripts, call),
             gate => gate,
         }
     }
@@ -442,7 +465,7 @@ impl Session {
         match refusal {
             // The command table lists these as unsupported on every node, but a partitioned node serves them.
             Refusal::NotYet(name @ ("cluster" | "asking"))
-                if self.authenticated && is_cluster(shared) =>
+                if self.is_authenticated && is_partitioned_node(shared) =>
             {
                 *last_command = Some(name);
                 self.answer_cluster(shared, name, arguments, replies);
@@ -453,7 +476,7 @@ impl Session {
                 log::debug!("client {} speaks HTTP; closing", self.handle.id());
                 SessionFlow::Close
             }
-            _ if self.authenticated || refusal.precedes_authentication() => {
+            _ if self.is_authenticated || refusal.precedes_authentication() => {
                 refusal.write(arguments, replies);
                 self.transaction.on_refused(refusal);
                 SessionFlow::Continue
@@ -468,7 +491,7 @@ impl Session {
     /// Whether the client is subscribed over RESP2, which limits the commands that it may send.
     #[inline]
     fn is_resp2_subscriber(&self) -> bool {
-        self.subscribed.count() > 0 && self.protocol == Protocol::Resp2
+        self.subscriptions.count() > 0 && self.protocol == Protocol::Resp2
     }
 
     /// Whether `command` is queued for `EXEC` instead of being executed now.
@@ -504,13 +527,13 @@ impl Session {
         replies: &mut Replies,
     ) -> SessionFlow {
         if self.should_queue(command) {
-            let context = self.context(batch);
+            let context = self.task_context(batch);
             self.transaction.queue(batch, context, command, arguments, replies);
             return SessionFlow::Continue;
         }
         let call = Call { command, arguments };
         let has_blocked_clients = !shared.blocked_clients.is_empty();
-        if has_blocked_clients && !self.may_run_now(shared, call) {
+        if has_blocked_clients && !self.may_pass_blocked_clients(shared, call) {
             return SessionFlow::Retry;
         }
         // An asynchronous flush in eventual mode runs in the background, like a blocking command.
@@ -523,8 +546,8 @@ impl Session {
         }
         if may_block {
             self.prepare_blocking(shared, batch, call, replies);
-            return if self.blocking.is_some() {
-                SessionFlow::Block
+            return if self.blocking_command.is_some() {
+                SessionFlow::StartBlocking
             } else {
                 SessionFlow::Continue
             };
@@ -540,7 +563,7 @@ impl Session {
         // For these two commands, take the home replica's lock first, and retry later if another thread has it. `INFO`
         // needs that lock, and waiting for it would block the event loop. `PUBLISH` must not overtake the messages of a
         // script that another event loop is executing at that replica, and that script runs under the lock.
-        if matches!(command.verb, Verb::Publish | Verb::Info) && batch.ensure_free().is_err() {
+        if matches!(command.verb, Verb::Publish | Verb::Info) && batch.try_lock_home().is_err() {
             return self.wait_for_lock();
         }
         self.execute_without_task(shared, batch, command, arguments, replies)
@@ -574,11 +597,13 @@ impl Session {
             Verb::Echo => replies.bulk(arguments.at(1)),
             Verb::Wait => return self.wait(batch, arguments, replies),
             // The `Own` verbs are the `QUORUMOR.*` commands.
-            Verb::OwnStamp => self.stamp(shared, batch, replies),
+            Verb::OwnStamp => self.reply_last_write_id(shared, batch, replies),
             Verb::OwnTrace => return self.trace(shared.node(), arguments, replies),
             Verb::OwnWaitfor => return self.wait_for(shared.node(), arguments, replies),
-            Verb::OwnWhy => extensions::why(shared, batch, &self.handle, arguments, replies),
-            Verb::OwnDigest => extensions::digest(shared, batch, replies),
+            Verb::OwnWhy => {
+                extensions::explain_key(shared, batch, &self.handle, arguments, replies)
+            }
+            Verb::OwnDigest => extensions::reply_digests(shared, batch, replies),
             Verb::Quit => {
                 replies.ok();
                 return SessionFlow::Close;
@@ -594,7 +619,7 @@ impl Session {
     }
 
     /// Returns `false` if this command must wait until the clients that are blocked on its keys have been served.
-    fn may_run_now(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
+    fn may_pass_blocked_clients(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
         // Two kinds of command never wait here. A blocking command joins the queue behind the blocked clients anyway. A
         // stale read (after `READONLY`) must work without a quorum, and serving the blocked clients may need one.
         let is_stale_read = self.handle.reads_locally() && call.command.flags.has(Flags::READONLY);
@@ -602,7 +627,7 @@ impl Session {
             || is_stale_read
             || self.precedence.admit(
                 &shared.blocked_clients,
-                self.key,
+                self.connection_id,
                 self.handle.database(),
                 call,
                 self.transaction.calls(),
@@ -621,7 +646,7 @@ impl Session {
         self.handle.active(command.name, self.protocol, Instant::now());
         match command.verb {
             _ if command.variant == Variant::Monitor => {
-                shared.monitors.set_monitoring(self.key, true);
+                shared.monitors.set_monitoring(self.connection_id, true);
                 replies.ok();
             }
             _ if command.variant == Variant::Sentinel => {
@@ -639,14 +664,14 @@ impl Session {
                 let is_in_transaction = false;
                 scripts::answer(shared, Call { command, arguments }, is_in_transaction, replies)
             }
-            Verb::Role => extensions::role(replies),
+            Verb::Role => extensions::reply_role(replies),
             Verb::Subscribe | Verb::Psubscribe | Verb::Unsubscribe | Verb::Punsubscribe => {
                 self.subscribe(shared, command, arguments.skip(1), replies);
             }
             Verb::PubsubChannels | Verb::PubsubNumpat | Verb::PubsubNumsub => {
                 pubsub_query::answer(shared, command, arguments, replies);
             }
-            Verb::OwnMembers => extensions::members(shared, replies),
+            Verb::OwnMembers => extensions::reply_members(shared, replies),
             Verb::OwnMode => replies.bulk(info::mode_name(shared.node())),
             Verb::Command => describe::reply_all(replies),
             Verb::CommandCount => describe::reply_count(replies),
@@ -711,7 +736,7 @@ impl Session {
         arguments: Arguments<'_>,
         replies: &mut Replies,
     ) -> SessionFlow {
-        let Some(peers) = integer(arguments.at(1)) else {
+        let Some(peer_count) = integer(arguments.at(1)) else {
             replies.error("ERR value is not an integer or out of range");
             return SessionFlow::Continue;
         };
@@ -721,11 +746,13 @@ impl Session {
         let dot = self.writes.last().map(|write| write.dot);
         // In a partitioned cluster the client's writes may have gone to different replicas, so a copy of the last write
         // does not imply copies of the others. Wait for all of them there.
-        self.wait_target.writes = match batch.place() {
-            Place::Remote => self.writes.all(),
-            Place::Local | Place::Logged => self.writes.last().into_iter().collect(),
+        self.wait_target.writes = match batch.execution_target() {
+            ExecutionSite::Remote => self.writes.all(),
+            ExecutionSite::Local | ExecutionSite::Queueing => {
+                self.writes.last().into_iter().collect()
+            }
         };
-        let until = Until::Peers(dot, usize::try_from(peers).unwrap_or(0));
+        let until = Until::Peers(dot, usize::try_from(peer_count).unwrap_or(0));
         SessionFlow::Wait(Wait { until, timeout })
     }
 
@@ -756,7 +783,7 @@ impl Session {
         let is_right_password =
             shared.settings().password.as_ref().is_none_or(|it| it.matches(password));
         if is_known_user && is_right_password {
-            self.authenticated = true;
+            self.is_authenticated = true;
             return true;
         }
         shared.thread.stats.counters.authentication_failures.add(1);
@@ -804,7 +831,7 @@ impl Session {
         {
             return;
         }
-        if !self.authenticated {
+        if !self.is_authenticated {
             return replies.error(NOAUTH_HELLO);
         }
         if let Some(name) = name.and_then(valid_name) {
@@ -841,7 +868,7 @@ impl Session {
         self.handle.rename("");
         self.handle.set_reads_locally(false);
         self.handle.select(Database::DEFAULT);
-        self.authenticated = shared.settings().password.is_none();
+        self.is_authenticated = shared.settings().password.is_none();
         self.protocol = Protocol::Resp2;
         self.reply_mode = ReplyMode::On;
         self.transaction = Transaction::default();
@@ -881,9 +908,9 @@ impl Session {
             Verb::Subscribe | Verb::Psubscribe => {
                 shared.subscriptions.subscribe(
                     kind,
-                    self.key,
+                    self.connection_id,
                     &self.handle,
-                    &mut self.subscribed,
+                    &mut self.subscriptions,
                     names,
                     replies,
                 );
@@ -896,9 +923,9 @@ impl Session {
             }
             _ => shared.subscriptions.unsubscribe(
                 kind,
-                self.key,
+                self.connection_id,
                 &self.handle,
-                &mut self.subscribed,
+                &mut self.subscriptions,
                 names,
                 replies,
             ),

@@ -57,18 +57,18 @@ pub struct Shared {
     /// The messages that this listener's clients have published, in sending order.
     pub(super) outbox: Arc<Outbox>,
     /// The settings of keyspace notifications.
-    pub(super) notify: Arc<NotifyFlags>,
+    pub(super) notify_flags: Arc<NotifyFlags>,
     pub(super) watch_channels: WatchChannels,
     pub(super) clients_max: Arc<AtomicUsize>,
     /// The rate of commands, for `INFO`.
-    pub(super) rate: Arc<Rate>,
+    pub(super) command_rate: Arc<Rate>,
     /// The clients that are blocked in `BLPOP` and similar commands.
     pub(super) blocked_clients: Arc<BlockedClients>,
     pub(super) slowlog: Arc<SlowLog>,
     pub(super) monitors: Arc<Monitors>,
     /// Redis' encoding settings, such as `hash-max-listpack-entries`. Clients can set and read them, but they have no
     /// effect.
-    pub(super) thresholds: Arc<Thresholds>,
+    pub(super) encoding_thresholds: Arc<Thresholds>,
     /// If set, every connection uses TLS.
     pub(super) tls: Option<Tls>,
 }
@@ -95,9 +95,9 @@ impl Shared {
         answer: impl Future<Output = Answer> + Send + 'static,
     ) {
         let (token, completions) = (self.answers.token(), Arc::clone(&self.thread.completions));
-        replies.reserve(token, |outcome, replies| outcome.write(replies));
+        replies.defer(token, |outcome, replies| outcome.write(replies));
         task::spawn(async move {
-            completions.push(Completion::Answer(token, Outcome::answered(answer.await)));
+            completions.push(Completion::Outcome(token, Outcome::answered(answer.await)));
         });
     }
 
@@ -167,7 +167,7 @@ impl Shared {
 }
 
 /// Whether the node presents itself to clients as part of a Redis Cluster.
-pub(super) fn is_cluster(shared: &Shared) -> bool {
+pub(super) fn is_partitioned_node(shared: &Shared) -> bool {
     shared.node().layout().is_some()
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::command::{Command, Flags};
 use super::parse::integer;
 use crate::lock::Mutex;
-use crate::protocol::command::parse::SERVED;
+use crate::protocol::command::parse::SUPPORTED;
 
 /// How many error codes are counted separately; scripts can invent any number.
 const ERROR_CODES_MAX: usize = 128;
@@ -48,11 +48,11 @@ enum HitRule {
     /// The command counts as neither, because it is not a read-only command on keys.
     None,
     /// The command reads one key. A null, an empty collection or the given reply counts as a miss.
-    One(Option<&'static [u8]>),
+    SingleKey(Option<&'static [u8]>),
     /// The reply is an array with a string or a null for each key.
-    Each,
+    ValuePerKey,
     /// The reply is the number of keys that exist.
-    Count,
+    ExistingCount,
 }
 
 /// The counters of one command.
@@ -77,14 +77,14 @@ impl CommandStats {
         let has_keys = first_key > 0 || command.flags.has(Flags::MOVABLE_KEYS);
         let hit_rule = match command.name {
             _ if !command.flags.has(Flags::READONLY) || !has_keys => HitRule::None,
-            "mget" => HitRule::Each,
-            "exists" | "touch" => HitRule::Count,
-            "ttl" | "pttl" | "expiretime" | "pexpiretime" => HitRule::One(Some(b":-2\r\n")),
+            "mget" => HitRule::ValuePerKey,
+            "exists" | "touch" => HitRule::ExistingCount,
+            "ttl" | "pttl" | "expiretime" | "pexpiretime" => HitRule::SingleKey(Some(b":-2\r\n")),
             "strlen" | "hlen" | "llen" | "scard" | "zcard" | "xlen" => {
-                HitRule::One(Some(b":0\r\n"))
+                HitRule::SingleKey(Some(b":0\r\n"))
             }
-            "type" => HitRule::One(Some(b"+none\r\n")),
-            _ => HitRule::One(None),
+            "type" => HitRule::SingleKey(Some(b"+none\r\n")),
+            _ => HitRule::SingleKey(None),
         };
         let [calls, rejected, failed, nanos] = Default::default();
         Self { name: command.name, hit_rule, calls, rejected, failed, nanos }
@@ -115,7 +115,7 @@ pub(super) struct AtomicCounters {
 
 impl Default for Stats {
     fn default() -> Self {
-        let all = SERVED.iter().flat_map(|it| std::iter::once(it).chain(it.subcommands));
+        let all = SUPPORTED.iter().flat_map(|it| std::iter::once(it).chain(it.subcommands));
         let commands =
             all.map(|command| (row_address(command), CommandStats::new(command))).collect();
         let [error_replies, hits, misses] = Default::default();
@@ -155,9 +155,11 @@ impl Stats {
         let key_count = argument_count.saturating_sub(1) as u64;
         let (key_count, hits) = match stats.hit_rule {
             HitRule::None => return,
-            HitRule::One(miss) => (1, u64::from(!is_null_or_empty(reply) && miss != Some(reply))),
-            HitRule::Each => (key_count, count_strings(reply)),
-            HitRule::Count => {
+            HitRule::SingleKey(miss) => {
+                (1, u64::from(!is_null_or_empty(reply) && miss != Some(reply)))
+            }
+            HitRule::ValuePerKey => (key_count, count_strings(reply)),
+            HitRule::ExistingCount => {
                 (key_count, parse_header(reply).map_or(0, |(count, _)| count.unsigned_abs()))
             }
         };

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::completions::{Completion, Completions, ConnectionKey};
+use super::completions::{Completion, Completions, ConnectionId};
 use super::stats::{Counter, Stats};
 use crate::lock::Mutex;
 
@@ -76,10 +76,10 @@ impl Threads {
 
     /// Makes these connections retry the commands that they have delayed. Each was waiting either for blocked clients
     /// to be served, or for another event loop to finish its batch of commands (see `waiting`).
-    pub(super) fn resume(&self, keys: &[ConnectionKey]) {
-        for same_loop in keys.chunk_by(|one, next| one.loop_index == next.loop_index) {
+    pub(super) fn resume(&self, connection_ids: &[ConnectionId]) {
+        for same_loop in connection_ids.chunk_by(|one, next| one.loop_index == next.loop_index) {
             let thread = &self.all[same_loop[0].loop_index];
-            thread.completions.push(Completion::Resumed(same_loop.to_vec()));
+            thread.completions.push(Completion::Resume(same_loop.to_vec()));
         }
     }
 

@@ -7,7 +7,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::command::{Command, Refusal, Verb, shown};
+use super::command::{Command, Refusal, Verb, argument_excerpt};
 use super::parse::{Arguments, integer};
 use super::reply::Replies;
 use super::settings::NOT_INT32;
@@ -46,7 +46,10 @@ pub(super) fn answer(
             replies.verbatim("Latency events are not recorded.\n");
         }
         Verb::LatencyGraph => {
-            replies.error(format!("ERR No samples available for event '{}'", shown(rest.at(0))));
+            replies.error(format!(
+                "ERR No samples available for event '{}'",
+                argument_excerpt(rest.at(0))
+            ));
         }
         Verb::AclCat => describe::reply_categories(rest, replies),
         Verb::AclList => {

@@ -36,7 +36,7 @@ use foldhash::fast::RandomState;
 pub(super) use self::blocked::{BlockingCommand, UNBLOCKED};
 use self::table::{Append, ArrivalNumber, AttemptRound, StoredKeyName, WaitTable, WaiterClass};
 use super::command::{Command, Flags, Verb};
-use super::completions::ConnectionKey;
+use super::completions::ConnectionId;
 use super::parse::Arguments;
 use super::threads::Threads;
 use crate::lock::Mutex;
@@ -49,9 +49,9 @@ use crate::task;
 mod blocked;
 mod table;
 
-/// The number of counters in `BlockedClients::buckets`.
+/// The number of counters in `BlockedClients::filter_counts`.
 const BUCKETS: usize = 4096;
-/// The value of `owner` when no event loop is the owner.
+/// The value of `owner_loop` when no event loop is the owner.
 const NO_OWNER: usize = usize::MAX;
 
 /// The blocked clients of one listener.
@@ -62,12 +62,12 @@ pub(super) struct BlockedClients {
     waiter_count: AtomicUsize,
     /// The index of the event loop whose current batch has commands on keys with waiters. It changes only while
     /// `awaiting_owner` is locked.
-    owner: AtomicUsize,
+    owner_loop: AtomicUsize,
     /// The connections of other loops that wait for the owner's batch to end.
-    awaiting_owner: Mutex<Vec<ConnectionKey>>,
+    awaiting_owner: Mutex<Vec<ConnectionId>>,
     /// A counting filter: for each bucket of key hashes, how many waiters wait on such a key, in any database. If the
     /// buckets of all of a command's keys are empty, no waiter is affected, and the command skips the table's lock.
-    buckets: Box<[AtomicUsize]>,
+    filter_counts: Box<[AtomicUsize]>,
     hasher: RandomState,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct WaitQueueEntry {
     blocked_clients: Arc<BlockedClients>,
     arrival: ArrivalNumber,
     /// The filter buckets in which this client is counted.
-    buckets: Vec<usize>,
+    bucket_indexes: Vec<usize>,
     results: Receiver<AttemptResult>,
 }
 
@@ -103,16 +103,16 @@ pub(super) struct Precedence {
 
 impl BlockedClients {
     pub(super) fn new(node: Node, threads: Arc<Threads>) -> Arc<Self> {
-        let buckets = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
+        let filter_counts = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
         let (table, waiter_count, hasher, awaiting_owner) = Default::default();
         Arc::new(Self {
             node,
             threads,
-            owner: NO_OWNER.into(),
+            owner_loop: NO_OWNER.into(),
             awaiting_owner,
             table,
             waiter_count,
-            buckets,
+            filter_counts,
             hasher,
         })
     }
@@ -126,37 +126,44 @@ impl BlockedClients {
     pub(super) fn add_waiter(self: &Arc<Self>, command: BlockingCommand) -> WaitQueueEntry {
         let (arguments, database) =
             (command.argument_list().to_owned_arguments(), command.database());
-        let mut awaited = Call::new(arguments.arguments()).map(awaited_keys).unwrap_or_default();
-        if awaited.is_empty() {
+        let mut key_classes =
+            Call::new(arguments.arguments()).map(awaited_keys).unwrap_or_default();
+        if key_classes.is_empty() {
             // The arguments are invalid. Queue the client under a dummy key, so that its attempt reports the error.
-            awaited.push((b"", WaiterClass::Reader));
+            key_classes.push((b"", WaiterClass::StreamReader));
         }
-        let buckets: Vec<_> = awaited.iter().map(|(key, _)| self.bucket(key)).collect();
-        for counter in buckets.iter().map(|index| &self.buckets[*index]).chain([&self.waiter_count])
+        let bucket_indexes: Vec<_> =
+            key_classes.iter().map(|(key, _)| self.bucket_index(key)).collect();
+        for counter in bucket_indexes
+            .iter()
+            .map(|index| &self.filter_counts[*index])
+            .chain([&self.waiter_count])
         {
             counter.fetch_add(1, Ordering::Relaxed);
         }
-        let keys = awaited.into_iter().map(|(key, class)| (database.stored(key).into(), class));
+        let keys =
+            key_classes.into_iter().map(|(key, class)| (database.stored_key(key).into(), class));
         let (sender, results) = channel::unbounded();
         let arrival =
             self.update(|table| table.add_waiter(Arc::new(command), keys.collect(), sender));
-        WaitQueueEntry { blocked_clients: Arc::clone(self), arrival, buckets, results }
+        WaitQueueEntry { blocked_clients: Arc::clone(self), arrival, bucket_indexes, results }
     }
 
     #[inline]
-    fn bucket(&self, key: &[u8]) -> usize {
+    fn bucket_index(&self, key: &[u8]) -> usize {
         self.hasher.hash_one(key) as usize % BUCKETS
     }
 
     /// Tries to make the client's event loop the owner. If another loop is the owner, returns `false`, and the client
     /// is resumed when that loop's batch ends.
-    fn try_become_owner(&self, client: ConnectionKey) -> bool {
+    fn try_become_owner(&self, connection_id: ConnectionId) -> bool {
         let mut awaiting_owner = self.awaiting_owner.lock();
-        let is_free = [NO_OWNER, client.loop_index].contains(&self.owner.load(Ordering::Relaxed));
+        let is_free =
+            [NO_OWNER, connection_id.loop_index].contains(&self.owner_loop.load(Ordering::Relaxed));
         if is_free {
-            self.owner.store(client.loop_index, Ordering::Relaxed);
-        } else if !awaiting_owner.contains(&client) {
-            awaiting_owner.push(client);
+            self.owner_loop.store(connection_id.loop_index, Ordering::Relaxed);
+        } else if !awaiting_owner.contains(&connection_id) {
+            awaiting_owner.push(connection_id);
         }
         is_free
     }
@@ -164,9 +171,9 @@ impl BlockedClients {
     /// Releases ownership, once an event loop has submitted all commands that were admitted.
     #[inline]
     pub(super) fn end_batch(&self, loop_index: usize) {
-        if self.owner.load(Ordering::Relaxed) == loop_index {
+        if self.owner_loop.load(Ordering::Relaxed) == loop_index {
             let mut awaiting_owner = self.awaiting_owner.lock();
-            self.owner.store(NO_OWNER, Ordering::Relaxed);
+            self.owner_loop.store(NO_OWNER, Ordering::Relaxed);
             self.threads.resume(&std::mem::take(&mut *awaiting_owner));
         }
     }
@@ -176,10 +183,11 @@ impl BlockedClients {
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut WaitTable) -> T) -> T {
         let mut table = self.table.lock();
         let result = change(&mut table);
-        let (rounds, resumed) = (table.begin_rounds(), std::mem::take(&mut table.resumed));
+        let (rounds, resumed_connections) =
+            (table.begin_rounds(), std::mem::take(&mut table.connections_to_resume));
         drop(table);
         rounds.into_iter().for_each(|round| self.spawn_round(round));
-        self.threads.resume(&resumed);
+        self.threads.resume(&resumed_connections);
         result
     }
 
@@ -188,7 +196,7 @@ impl BlockedClients {
         let this = Arc::clone(self);
         task::spawn(async move {
             round.drop_disconnected();
-            let attempts: Vec<_> = round.commands().map(BlockingCommand::attempt).collect();
+            let attempts: Vec<_> = round.commands().map(BlockingCommand::attempt_task).collect();
             let tasks: Vec<_> = attempts.iter().map(|(client, task)| (*client, task)).collect();
             let outcomes = this.node.requests().submit_all(&tasks).await;
             drop(attempts);
@@ -225,7 +233,8 @@ impl Drop for WaitQueueEntry {
     fn drop(&mut self) {
         let blocked_clients = &self.blocked_clients;
         blocked_clients.update(|table| table.remove_after_attempt(self.arrival));
-        let bucket_counters = self.buckets.iter().map(|index| &blocked_clients.buckets[*index]);
+        let bucket_counters =
+            self.bucket_indexes.iter().map(|index| &blocked_clients.filter_counts[*index]);
         for counter in bucket_counters.chain([&blocked_clients.waiter_count]) {
             counter.fetch_sub(1, Ordering::Relaxed);
         }
@@ -233,41 +242,46 @@ impl Drop for WaitQueueEntry {
 }
 
 impl Precedence {
-    /// Whether `client` may execute a command now. If not, it is resumed after the waiters' attempts, or when the
-    /// owner's batch ends. `queued` are the commands that an `EXEC` would execute.
+    /// Whether `connection_id` may execute a command now. If not, it is resumed after the waiters' attempts, or when the
+    /// owner's batch ends. `transaction_calls` are the commands that an `EXEC` would execute.
     pub(super) fn admit<'a>(
         &mut self,
         blocked_clients: &BlockedClients,
-        client: ConnectionKey,
+        connection_id: ConnectionId,
         database: Database,
         call: Call<'_, 'a>,
-        queued: impl Iterator<Item = Call<'static, 'a>>,
+        transaction_calls: impl Iterator<Item = Call<'static, 'a>>,
     ) -> bool {
-        let mut touched = TouchedKeys::default();
+        let mut touched_keys = TouchedKeys::default();
         match call.command.verb {
-            Verb::Exec => queued.for_each(|call| touched.add(blocked_clients, call)),
-            _ => touched.add(blocked_clients, call),
+            Verb::Exec => {
+                transaction_calls.for_each(|call| touched_keys.add(blocked_clients, call))
+            }
+            _ => touched_keys.add(blocked_clients, call),
         }
-        if touched.keys.is_empty() && !touched.affects_all_keys {
+        if touched_keys.keys.is_empty() && !touched_keys.affects_all_keys {
             return true;
         }
         let mut table = blocked_clients.table.lock();
         let databases = || {
-            Database::all().filter(|candidate| touched.spans_databases || *candidate == database)
+            Database::all()
+                .filter(|candidate| touched_keys.spans_databases || *candidate == database)
         };
-        let stored_names = |key| databases().map(move |it| StoredKeyName::from(it.stored(key)));
-        let names: Vec<StoredKeyName> = if touched.affects_all_keys {
+        let stored_names = |key| databases().map(move |it| StoredKeyName::from(it.stored_key(key)));
+        let names: Vec<StoredKeyName> = if touched_keys.affects_all_keys {
             table.key_names()
         } else {
-            touched.keys.iter().copied().flat_map(stored_names).collect()
+            touched_keys.keys.iter().copied().flat_map(stored_names).collect()
         };
         let (arrival_cutoff, append) =
             (self.arrival_cutoff.unwrap_or(table.next_arrival()), append_of(call));
-        self.is_held = !blocked_clients.try_become_owner(client)
-            || names.iter().any(|name| table.hold_if_needed(name, arrival_cutoff, client, append));
+        self.is_held = !blocked_clients.try_become_owner(connection_id)
+            || names
+                .iter()
+                .any(|name| table.hold_if_needed(name, arrival_cutoff, connection_id, append));
         if self.is_held {
             self.arrival_cutoff = Some(arrival_cutoff);
-        } else if touched.may_feed {
+        } else if touched_keys.may_feed {
             let newly_fed =
                 names.into_iter().filter(|name| !self.keys_being_fed.contains(name)).collect();
             self.keys_being_fed.extend(table.begin_write(newly_fed));
@@ -291,7 +305,7 @@ impl Precedence {
 
     /// Schedules rounds for the keys that the connection may have fed. Call it when its writes are answered or it
     /// closes.
-    pub(super) fn end_writes(&mut self, blocked_clients: &Arc<BlockedClients>) {
+    pub(super) fn end_feeding_writes(&mut self, blocked_clients: &Arc<BlockedClients>) {
         if self.has_feeding_writes() {
             blocked_clients
                 .update(|table| table.end_write(std::mem::take(&mut self.keys_being_fed)));
@@ -317,7 +331,10 @@ impl<'a> TouchedKeys<'a> {
     fn add(&mut self, blocked_clients: &BlockedClients, call: Call<'_, 'a>) {
         let (command, count_before) = (call.command, self.keys.len());
         for key in call.keys().into_iter().flatten() {
-            if blocked_clients.buckets[blocked_clients.bucket(key)].load(Ordering::Relaxed) > 0 {
+            if blocked_clients.filter_counts[blocked_clients.bucket_index(key)]
+                .load(Ordering::Relaxed)
+                > 0
+            {
                 self.keys.push(key);
             }
         }
@@ -374,10 +391,10 @@ fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
         "blmove" => list_end_named_at(3),
         // `BLMPOP timeout numkeys key… LEFT|RIGHT …`
         "blmpop" => list_end_named_at(3 + keys.len()),
-        "xread" => WaiterClass::Reader,
+        "xread" => WaiterClass::StreamReader,
         "xreadgroup" => WaiterClass::Group(consumer_group_of(arguments).into()),
         // `BZPOPMIN`, `BZPOPMAX` and `BZMPOP`.
-        _ => WaiterClass::Sorted,
+        _ => WaiterClass::SortedSet,
     };
     let has_destination = matches!(command.name, "blmove" | "brpoplpush");
     let class_of_key = |index| {

@@ -42,7 +42,7 @@ struct Publisher {
     channel: Vec<u8>,
     events: Boxed<Vec<Event>>,
     /// Receives a message for each further `SSUBSCRIBE`, and closes when the watch should end.
-    requests: Receiver<()>,
+    piece_requests: Receiver<()>,
     threads: Arc<Threads>,
 }
 
@@ -56,30 +56,31 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
         (_, Some(prefix)) => (Query::new(prefix, Detail::Changes), true),
         _ => return Ok(()),
     };
-    let (channel, mut running) = ([SHARD_PREFIX, name].concat(), shared.watch_channels.lock());
-    if let Some(requests) = running.get(&channel) {
+    let (channel, mut running_watches) =
+        ([SHARD_PREFIX, name].concat(), shared.watch_channels.lock());
+    if let Some(piece_requests) = running_watches.get(&channel) {
         // At most one request is pending; further ones are dropped.
-        let _ = requests.try_send(());
+        let _ = piece_requests.try_send(());
         return Ok(());
     }
     // End the watches whose clients have left, so that they do not count against the limit.
-    running.retain(|channel, _| shared.subscriptions.may_have_subscribers(channel));
+    running_watches.retain(|channel, _| shared.subscriptions.may_have_subscribers(channel));
     let is_same_protocol =
         |channel: &&Vec<u8>| channel[SHARD_PREFIX.len()..].starts_with(CHANNEL_0_5) == is_0_5;
-    if running.keys().filter(is_same_protocol).count() >= WATCHES_MAX {
+    if running_watches.keys().filter(is_same_protocol).count() >= WATCHES_MAX {
         return Err(format!(
             "ERR this node already serves {WATCHES_MAX} watches: end one, or use another node"
         ));
     }
-    let (sender, requests) = channel::bounded(1);
-    running.insert(channel.clone(), sender);
+    let (sender, piece_requests) = channel::bounded(1);
+    running_watches.insert(channel.clone(), sender);
     let (watch_channels, subscriptions) =
         (Arc::clone(&shared.watch_channels), Arc::downgrade(&shared.subscriptions));
     let unsubscribed = until_unsubscribed(watch_channels, subscriptions, channel.clone());
     let (admin, threads) = (Arc::clone(shared.node().admin()), Arc::clone(&shared.threads));
     task::spawn(future::or(unsubscribed, async move {
         let publisher =
-            Publisher { channel, events: watch::start(&admin, query), requests, threads };
+            Publisher { channel, events: watch::start(&admin, query), piece_requests, threads };
         if is_0_5 { publisher.run_0_5().await } else { publisher.run().await }
     }));
     Ok(())
@@ -94,9 +95,9 @@ async fn until_unsubscribed(
     loop {
         task::sleep(HEARTBEAT_INTERVAL).await;
         // Lock before checking, so that a new subscriber either is seen here or starts a new task.
-        let mut running = watch_channels.lock();
+        let mut running_watches = watch_channels.lock();
         if !subscriptions.upgrade().is_some_and(|it| it.may_have_subscribers(&channel)) {
-            running.remove(&channel);
+            running_watches.remove(&channel);
             return;
         }
     }
@@ -110,8 +111,8 @@ impl Publisher {
             if unsent.is_empty() {
                 unsent = PieceSplitter::of(&self.next_events().await);
             }
-            self.threads.broadcast(self.to_completion(&unsent.take()));
-            if self.requests.recv().await.is_err() {
+            self.threads.broadcast(self.to_completion(&unsent.take_piece()));
+            if self.piece_requests.recv().await.is_err() {
                 return;
             }
         }
@@ -121,10 +122,10 @@ impl Publisher {
     /// client can tell from their numbers.
     async fn run_0_5(mut self) {
         // `is_in_gap` says whether changes may currently be missed. It is `None` until the watch first reports either.
-        let (mut number, mut is_in_gap) = (0_u64, None);
+        let (mut update_number, mut is_in_gap) = (0_u64, None);
         loop {
             let (mut update, events) = (Update::default(), self.next_events().await);
-            if self.requests.is_closed() {
+            if self.piece_requests.is_closed() {
                 return;
             }
             for event in events {
@@ -139,11 +140,11 @@ impl Publisher {
                 continue;
             }
             // If a gap has both begun and ended within these events, follow up with an empty update that has no gap.
-            let gap_ended = (update.has_gap && is_in_gap == Some(false)).then(Update::default);
+            let gap_end_update = (update.has_gap && is_in_gap == Some(false)).then(Update::default);
             update.has_gap |= is_in_gap == Some(true);
-            for update in [update].into_iter().chain(gap_ended) {
-                self.threads.broadcast_lossy(self.to_completion(&(number, update)));
-                number += 1;
+            for update in [update].into_iter().chain(gap_end_update) {
+                self.threads.broadcast_lossy(self.to_completion(&(update_number, update)));
+                update_number += 1;
             }
             future::yield_now().await;
         }
@@ -152,7 +153,7 @@ impl Publisher {
     /// Waits for the next events. Returns an empty list when a heartbeat is due, another `SSUBSCRIBE` arrives, or the
     /// watch ends.
     async fn next_events(&mut self) -> Vec<Event> {
-        let requested = async { self.requests.recv().await.ok().and(None) };
+        let requested = async { self.piece_requests.recv().await.ok().and(None) };
         let events = timeout(HEARTBEAT_INTERVAL, future::or(self.events.next(), requested)).await;
         events.ok().flatten().unwrap_or_default()
     }

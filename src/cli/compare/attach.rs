@@ -24,10 +24,10 @@ use crate::server::rpc::{Request, Responses};
 /// Sends the lab's requests through the coordinator's HTTP API.
 impl MemberRpc for Endpoint {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
-        let within =
+        let wait_max =
             requests.iter().map(|(_, request)| request.time_limit()).max().unwrap_or_default();
         let body = msgpack::encode(&requests);
-        match client::post(self, "/probe", body.into(), within).await {
+        match client::post(self, "/probe", body.into(), wait_max).await {
             Ok(bytes) => msgpack::decode(&bytes)
                 .ok()
                 .filter(|responses: &Responses| responses.each.len() == requests.len())
@@ -36,7 +36,7 @@ impl MemberRpc for Endpoint {
             Err(FetchError::Refused(status, _)) if matches!(status.as_u16(), 400 | 404 | 405) => {
                 Err(version_mismatch())
             }
-            Err(FetchError::Refused(_, why)) => Err(AttachError::Refused(why)),
+            Err(FetchError::Refused(_, reason)) => Err(AttachError::Refused(reason)),
             Err(error) => Err(AttachError::Unreachable(error_text(self, "--attach", error))),
         }
     }
@@ -60,18 +60,18 @@ pub(super) fn check(options: &super::Options) -> Result<(), String> {
         return Ok(());
     }
     if let Some(question) = options.question()
-        && let Attach::Never { why, .. } = question.attach
+        && let Attach::Unsupported { reason: why, .. } = question.attach
     {
-        // `replay` is a command that answers the question without `--attach`. It simulates a saved profile of this
+        // `replay_command` is a command that answers the question without `--attach`. It simulates a saved profile of this
         // network, except for a question about peak throughput, which needs none.
-        let (name, replay) = (question.name, question.replay());
+        let (name, replay) = (question.name, question.replay_command());
         let save = if question.is_peak() { "" } else { "quorumor link test --save ours.toml\n  " };
         return Err(format!(
             "`{name}` cannot use --attach, because {why}. Run this instead:\n  {save}{replay}"
         ));
     }
     for flag in options.flags() {
-        let why = match flag {
+        let reason = match flag {
             "simulate" => "a running cluster is measured in real time",
             "profiles" => "the cluster has its own links",
             "nodes" => "the cluster has its own size",
@@ -84,7 +84,7 @@ pub(super) fn check(options: &super::Options) -> Result<(), String> {
             "challenge" => "that starts nodes of your own program",
             _ => continue,
         };
-        return Err(format!("--{flag} cannot be used with --attach, because {why}"));
+        return Err(format!("--{flag} cannot be used with --attach, because {reason}"));
     }
     Ok(())
 }
@@ -141,7 +141,7 @@ pub(super) async fn measure(
             progress.inc(1);
         }
     };
-    let attached = Attached { coordinator, config, axes, report: &report };
+    let attached = Attached { coordinator, config, axes, on_update: &report };
     measurements.command = Some(command_line(endpoint, &attached));
     let result = Box::pin(attached.measure(endpoint, shutdown.requested(), measurements)).await;
     progress.finish_and_clear();
@@ -157,7 +157,7 @@ pub(super) fn command_line(endpoint: &dyn Display, attached: &Attached<'_>) -> S
     let axes = attached.axes;
     let command = axes.command_line(attached.config, |flag| match flag {
         "profiles" | "nodes" | "quick" => false,
-        "consistency" => !axes.levels.is_empty(),
+        "consistency" => !axes.consistencies.is_empty(),
         "strategies" => !axes.methods.is_empty(),
         "interval" => !axes.intervals.is_empty(),
         "fanout" => !axes.fanouts.is_empty(),

@@ -37,11 +37,11 @@ pub(in crate::cli) fn compare(node: Node, progress: Progress) -> Boxed<Result<St
                 progress(format!("Measuring {} mode.", point.configuration.consistency))
             }
         };
-        // An attached comparison measures only the cluster's current mode, unless the axes list the modes (`levels`).
+        // An attached comparison measures only the cluster's current mode, unless the axes list the modes (`consistencies`).
         let levels = config.consistency.iter().map(|mode| (*mode).into()).collect();
-        let axes = Axes { levels, ..Axes::default() };
+        let axes = Axes { consistencies: levels, ..Axes::default() };
         let attached =
-            Attached { coordinator: node.id(), config: &config, axes: &axes, report: &report };
+            Attached { coordinator: node.id(), config: &config, axes: &axes, on_update: &report };
         // The report shows a command that repeats it, with a placeholder for this node's address.
         let command = Some(super::attach::command_line(&"HTTP_ADDR", &attached));
         let mut measured = Measurements { command, ..Measurements::default() };

@@ -36,7 +36,7 @@ pub(super) async fn run(options: &Options) -> Exit {
     let endpoint = options.endpoint();
     let (mut questions, mut left_out): (Vec<_>, Vec<_>) =
         LECTURE.into_iter().partition(|question| match endpoint {
-            Some(_) => matches!(question.attach, Attach::With { is_unattended: true, .. }),
+            Some(_) => matches!(question.attach, Attach::Supported { is_unattended: true, .. }),
             None => !(question.is_peak() && options.args.simulate),
         });
     if let Some(endpoint) = &endpoint {
@@ -62,9 +62,10 @@ pub(super) async fn run(options: &Options) -> Exit {
             left_out.extend(questions.extract_if(.., |it| it.name == "gossip"));
             lecture.notes.push(format!("Left out: gossip, as {}.", AttachError::NoGossip));
         }
-        // For each question that is left out, the report shows a standalone command, its `replay`, that answers it
+        // For each question that is left out, the report shows a standalone command, its `replay_command`, that answers it
         // without `--attach`.
-        lecture.replays = left_out.iter().map(|it| (it.title().to_owned(), it.replay())).collect();
+        lecture.replays =
+            left_out.iter().map(|it| (it.title().to_owned(), it.replay_command())).collect();
     } else {
         eprintln!("Each question takes up to 2 minutes. Ctrl-C keeps the finished ones.");
         lecture.notes.extend(
@@ -75,26 +76,25 @@ pub(super) async fn run(options: &Options) -> Exit {
     }
     for (index, question) in questions.iter().enumerate() {
         eprintln!("{}/{} {}: {}", index + 1, questions.len(), question.name, question.title());
-        let answered =
+        let result =
             Box::pin(run_question(question, options)).await.map(|(json, question_converged)| {
                 lecture.add(json);
                 has_converged &= question_converged;
             });
         // A signal that arrived during the question ends the lecture. If that question has no answer, it is reported as
         // missing together with the later ones.
-        let remaining = &questions[index + usize::from(answered.is_ok())..];
+        let remaining = &questions[index + usize::from(result.is_ok())..];
         if future::poll_once(signals.next()).await.is_some() && !remaining.is_empty() {
             errors.push(format!("The lecture was interrupted. Missing: {}.", names(remaining)));
             break;
         }
-        errors
-            .extend(answered.err().map(|reason| format!("Missing: {}. {reason}.", question.name)));
+        errors.extend(result.err().map(|reason| format!("Missing: {}. {reason}.", question.name)));
     }
     lecture.notes.extend(errors.iter().cloned());
     match write_reports(options, &lecture) {
         Err(error) => Exit::Failed.because(error),
         Ok(_) if !errors.is_empty() => Exit::Failed.because(errors.join("\n")),
-        Ok(printed) if has_converged => printed,
+        Ok(print_exit) if has_converged => print_exit,
         Ok(_) => Exit::NotConverged.because("a question did not converge; see its answer"),
     }
 }

@@ -80,11 +80,11 @@ fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {
     // `columns` is the terminal's width, or `None` for a pipe or file. A terminal gets the short table, and so does a
     // question (a predefined comparison) or `--short`. `--wide` always selects the full table.
     let text = |columns| match columns {
-        Some(columns) if !options.more.wide => report.brief(columns),
+        Some(columns) if !options.more.wide => report.brief_text(columns),
         None if options.more.short || options.more.question.is_some() && !options.more.wide => {
-            report.brief(COLUMNS_DEFAULT)
+            report.brief_text(COLUMNS_DEFAULT)
         }
-        _ => report.wide(columns, options.more.wide),
+        _ => report.wide_text(columns, options.more.wide),
     };
     let html = || html::render(&[Comparison::of(report)]);
     write_outputs(options, &text, &|| report.json(), &|to| report.write_csv(to), &html)

@@ -27,7 +27,8 @@ pub(super) fn with_defaults(
         default["--".len()..].split('=').next().is_none_or(|name| !given.contains(&name))
     };
     // The defaults differ with `--attach`, which is given if there is an `endpoint`.
-    let defaults = question.defaults(user_options.endpoint().is_some()).split(' ').filter(is_unset);
+    let defaults =
+        question.default_flags(user_options.endpoint().is_some()).split(' ').filter(is_unset);
     // `lists.arguments` has the user's command line, with each value as a complete `--flag=value` argument.
     let user_arguments = user_options.lists.arguments.iter().map(|(_, argument)| argument.clone());
     let arguments = user_arguments.chain(defaults.map(Into::into));
@@ -64,13 +65,14 @@ pub(super) fn argument_order_hint(options: &Options) -> Option<String> {
 impl Options {
     /// Returns the question that NAME selects; `None` without a name, and for `lecture`.
     pub(super) fn question(&self) -> Option<&'static Question> {
-        Question::named(self.more.question.as_deref()?)
+        Question::by_name(self.more.question.as_deref()?)
     }
 
     /// Appends the question's default flags to an error, because one of them may be its cause.
     pub(super) fn with_defaults_note(&self, error: &str) -> String {
         self.question().map_or(error.to_owned(), |question| {
-            let (name, defaults) = (question.name, question.defaults(self.endpoint().is_some()));
+            let (name, defaults) =
+                (question.name, question.default_flags(self.endpoint().is_some()));
             format!("{error}\nThe defaults of `{name}` are {}", defaults.replace('=', " "))
         })
     }

@@ -17,7 +17,7 @@ use super::CompareArgs;
 use crate::cli::client::{Credentials, Endpoint, HttpAddress};
 use crate::cli::instance::InstanceFlag;
 use crate::cli::settings::parse;
-use crate::lab::plan::axes::{Axes, Down, Level, Method};
+use crate::lab::plan::axes::{Axes, ConsistencyChoice, Down, GossipMethod};
 use crate::lab::plan::challenge::Challenge;
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::read_at::ReadAt;
@@ -25,19 +25,19 @@ use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::strong::VOTERS_MAX;
 
-// The `mut_arg` attributes let two flags of `CompareArgs` accept more values. `--consistency` takes a `Level`: a mode,
-// or eventual mode with a guarantee such as `session`. `--strategies` takes a `Method`, which includes the variants in
+// The `mut_arg` attributes let two flags of `CompareArgs` accept more values. `--consistency` takes a `ConsistencyChoice`: a mode,
+// or eventual mode with a guarantee such as `session`. `--strategies` takes a `GossipMethod`, which includes the variants in
 // `STRATEGIES_HELP`.
 #[derive(Debug, Clone, Args)]
-#[command(mut_arg("consistency", |arg| arg.default_value(None).value_parser(value_parser!(Level)).help(CONSISTENCY_HELP)))]
-#[command(mut_arg("strategies", |arg| arg.value_parser(value_parser!(Method)).help(STRATEGIES_HELP)))]
+#[command(mut_arg("consistency", |arg| arg.default_value(None).value_parser(value_parser!(ConsistencyChoice)).help(CONSISTENCY_HELP)))]
+#[command(mut_arg("strategies", |arg| arg.value_parser(value_parser!(GossipMethod)).help(STRATEGIES_HELP)))]
 #[command(mut_arg("instance", |arg| arg.env(None).requires("attach")))]
 #[command(mut_args(allow_list))]
 #[command(group(ArgGroup::new("scaling").args(["peak", "question"]).multiple(true)))]
 pub(crate) struct Options {
     // `lists` must come first, because it removes its values from the matches before `args` reads the rest.
     #[command(flatten)]
-    pub(super) lists: Lists,
+    pub(super) lists: ListFlags,
 
     #[command(flatten)]
     pub(super) args: CompareArgs,
@@ -67,7 +67,7 @@ fn allow_list(arg: Arg) -> Arg {
 /// The values that do not fit the field types of [`CompareArgs`], such as a list for `--rate`, and a record of which
 /// flags were given. A list is empty unless its flag was given.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Lists {
+pub(super) struct ListFlags {
     pub(super) axes: Axes,
     /// A warning for each list that could be meant as one number with a thousands separator, such as `--rate 1,000`.
     pub(super) ambiguity_warnings: Vec<String>,
@@ -80,7 +80,7 @@ pub(super) struct Lists {
     pub(super) has_contrast: bool,
 }
 
-impl FromArgMatches for Lists {
+impl FromArgMatches for ListFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         Self::from_arg_matches_mut(&mut matches.clone())
     }
@@ -117,7 +117,7 @@ impl FromArgMatches for Lists {
         let arguments = given_arguments(matches);
         let axes = Axes {
             // Remove these two from the matches, because `CompareArgs` would read them as its narrower types.
-            levels: matches.remove_many("consistency").into_iter().flatten().collect(),
+            consistencies: matches.remove_many("consistency").into_iter().flatten().collect(),
             methods: matches.remove_many("strategies").into_iter().flatten().collect(),
             intervals: given_values(matches, "interval"),
             fanouts: given_values(matches, "fanout"),
@@ -132,7 +132,7 @@ impl FromArgMatches for Lists {
     }
 }
 
-/// Rebuilds the command line for `Lists::arguments`, with one `--flag=value` per value and without the question's name.
+/// Rebuilds the command line for `ListFlags::arguments`, with one `--flag=value` per value and without the question's name.
 fn given_arguments(matches: &ArgMatches) -> Vec<(String, OsString)> {
     let mut arguments = Vec::new();
     for flag in Options::augment_args(Command::new("compare")).get_arguments() {
@@ -150,8 +150,8 @@ fn given_arguments(matches: &ArgMatches) -> Vec<(String, OsString)> {
     arguments
 }
 
-/// `Lists` defines no flags of its own. It only reads those of `CompareArgs`.
-impl Args for Lists {
+/// `ListFlags` defines no flags of its own. It only reads those of `CompareArgs`.
+impl Args for ListFlags {
     fn augment_args(command: Command) -> Command {
         command
     }
@@ -316,10 +316,10 @@ impl From<CompareArgs> for Options {
         ];
         let given_ids = load.into_iter().flatten().map(str::to_owned).collect();
         Self {
-            lists: Lists {
-                axes: Axes { levels, ..Axes::default() },
+            lists: ListFlags {
+                axes: Axes { consistencies: levels, ..Axes::default() },
                 given_ids,
-                ..Lists::default()
+                ..ListFlags::default()
             },
             args,
             more: ExtraCompareFlags::default(),

@@ -57,8 +57,8 @@ const SEQUENCE_REQUESTS_MIN: usize = 5_000;
 const SEQUENCE_REQUESTS_MAX: usize = 100_000;
 
 /// How long one run applies its load, normally and with `--quick`.
-const DURATION: Duration = Duration::from_secs(2);
-const DURATION_QUICK: Duration = Duration::from_millis(500);
+const RUN_DURATION: Duration = Duration::from_secs(2);
+const RUN_DURATION_QUICK: Duration = Duration::from_millis(500);
 
 /// The validated measurement: what to run, and how often.
 struct Plan {
@@ -111,23 +111,25 @@ impl Plan {
         let Options { args, more, lists } = options;
         check_flags(options)?;
         let modes = given_or_default(
-            &Vec::from_iter(lists.axes.levels.iter().map(|it| it.mode)),
+            &Vec::from_iter(lists.axes.consistencies.iter().map(|it| it.mode)),
             &[Consistency::Eventual],
         );
         let workloads = given_or_default(&more.workload, &[Mix::YcsbA, Mix::YcsbC]);
-        let sizes = given_or_default(
+        let cluster_sizes = given_or_default(
             args.nodes.as_deref().unwrap_or_default(),
             // A comparison of thread counts runs on one node by default.
             if more.threads.len() > 1 { &[1] } else { &[1, 3, 6] },
         );
         let mut threads = given_or_default(&more.threads, &[1]);
         threads.sort_unstable();
-        check_values(options, &modes, &workloads, &sizes, &threads).map_err(|it| it.to_string())?;
+        check_values(options, &modes, &workloads, &cluster_sizes, &threads)
+            .map_err(|it| it.to_string())?;
         let layout = parse::layout(
             more.shards,
             more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT)),
         )?;
-        let exceeds_all_sizes = |replicas: &usize| sizes.iter().all(|nodes| nodes < replicas);
+        let exceeds_all_sizes =
+            |replicas: &usize| cluster_sizes.iter().all(|nodes| nodes < replicas);
         if let Some(replicas) = more.replicas.filter(exceeds_all_sizes) {
             return Err(format!("--replicas {replicas} needs as many nodes: raise --nodes"));
         }
@@ -135,7 +137,7 @@ impl Plan {
         let mut setups = Vec::new();
         for &consistency in &modes {
             for &workload in &workloads {
-                for (layout, nodes) in clusters(layout, &sizes) {
+                for (layout, nodes) in clusters(layout, &cluster_sizes) {
                     setups.extend(threads.iter().map(|&threads| Setup {
                         consistency,
                         workload,
@@ -148,7 +150,7 @@ impl Plan {
         }
         let (keys, value_bytes, seed, deadline) =
             (args.keys, args.values, args.seed, args.deadline);
-        let duration = if args.quick { DURATION_QUICK } else { DURATION };
+        let duration = if args.quick { RUN_DURATION_QUICK } else { RUN_DURATION };
         // Here the default is one run, not that of `CompareArgs`.
         let runs = if options.is_given("runs") { args.runs } else { 1 };
         let mut command = format!(
@@ -156,7 +158,7 @@ impl Plan {
              --values {value_bytes} --runs {runs} --seed {seed} --deadline {}",
             comma_separated(&modes),
             comma_separated(&workloads),
-            comma_separated(&sizes),
+            comma_separated(&cluster_sizes),
             comma_separated(&threads),
             humantime::format_duration(deadline).to_string().replace(' ', ""),
         );
@@ -226,7 +228,7 @@ fn check_flags(options: &Options) -> Result<(), String> {
         ));
     }
     // The values of `--consistency` with a guarantee are `session` and `majority`.
-    if options.lists.axes.levels.iter().any(|it| it.guarantee.is_some()) {
+    if options.lists.axes.consistencies.iter().any(|it| it.guarantee.is_some()) {
         return Err("--peak takes only eventual and strong for --consistency".to_owned());
     }
     if options.more.workload.contains(&Mix::Append) {
@@ -241,11 +243,11 @@ fn check_values(
     options: &Options,
     modes: &[Consistency],
     workloads: &[Mix],
-    sizes: &[usize],
+    cluster_sizes: &[usize],
     threads: &[usize],
 ) -> Result<(), CompareArgsError> {
     let args = super::CompareArgs { consistency: modes.to_vec(), ..options.args.clone() };
-    sizes
+    cluster_sizes
         .iter()
         .try_for_each(|it| check_bounds("--nodes", *it, 1, NODES_MAX, "nodes with --peak"))?;
     check_bounds("--keys", args.keys, 1, SEQUENCE_REQUESTS_MAX, "keys with --peak")?;
@@ -253,7 +255,10 @@ fn check_values(
     args.config()?;
     check_distinct("--workload", workloads)?;
     check_distinct("--threads", threads)?;
-    if sizes.iter().any(|nodes| (nodes * args.keys) as u64 * args.values as u64 > DATA_BYTES_MAX) {
+    if cluster_sizes
+        .iter()
+        .any(|nodes| (nodes * args.keys) as u64 * args.values as u64 > DATA_BYTES_MAX)
+    {
         return Err(CompareArgsError::Together(
             "the nodes would hold over 1 GB together: lower --keys, --values or --nodes",
         ));

@@ -8,7 +8,7 @@
 //! The parsed flags are in three groups. `options.args` is the public `CompareArgs`, `options.lists` has the values
 //! that do not fit its fields, such as a list of rates, and `options.more` has the remaining flags.
 //!
-//! In `Axes`, `levels` is `--consistency`, `methods` is `--strategies` and `mixes` is `--workload`. Such a list is
+//! In `Axes`, `consistencies` is `--consistency`, `methods` is `--strategies` and `workloads` is `--workload`. Such a list is
 //! empty if its flag was not given. `Axes::varies_gossip` says whether the axes compare something that only eventual
 //! mode has: topologies, rumors, classic rounds, or several intervals or fan-outs.
 //!
@@ -94,18 +94,18 @@ impl Plan {
         let mut axes = requested_axes(options)?;
         let stores =
             extra_flags.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
-        check_lists(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
+        check_axes(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
         let mut config = build_config(&options.args, &axes).map_err(|error| error.to_string())?;
         apply_profile_defaults(options, &mut config);
-        let mut notes = Vec::from_iter(complete_load(options, &axes, baseline, &mut config)?);
+        let mut notes = Vec::from_iter(fill_in_load(options, &axes, baseline, &mut config)?);
         check_programs(options, &axes, &config)?;
-        add_default_lists(&mut axes, &config);
+        add_default_axes(&mut axes, &config);
         if axes.points_upper_bound(&config) > POINTS_MAX {
             return Err(format!("the lists make over {POINTS_MAX} combinations: shorten some"));
         }
         let mut points = axes.points(&config);
-        drop_missing_backups(&mut points)?;
-        drop_total_failures(&mut points);
+        drop_points_without_backup(&mut points)?;
+        drop_points_without_survivors(&mut points);
         notes.extend(limit_strong_mode(&options.args, &axes, &mut points));
         for point in &points {
             check_point(point).map_err(|error| error.to_string())?;
@@ -140,12 +140,12 @@ impl Plan {
 
     /// Estimates how long all runs take together.
     pub(super) fn expected_duration(&self) -> Duration {
-        let once = self
+        let one_run_each = self
             .points
             .iter()
             .map(Point::expected_duration)
             .fold(Duration::ZERO, Duration::saturating_add);
-        once.saturating_mul(self.config.runs as u32)
+        one_run_each.saturating_mul(self.config.runs as u32)
     }
 
     /// The command that repeats the comparison.
@@ -157,7 +157,7 @@ impl Plan {
         // and `--missed`, because they conflict.
         let mut command = self.axes.command_line(&self.config, |flag| {
             if self.stores.is_empty() {
-                flag != "writes" || self.axes.missed.is_empty()
+                flag != "writes" || self.axes.missed_write_counts.is_empty()
             } else {
                 is_load_flag(flag)
             }
@@ -179,16 +179,16 @@ fn requested_axes(options: &Options) -> Result<Axes, String> {
     let extra_flags = &options.more;
     let replicas = extra_flags.replicas.or(extra_flags.shards.map(|_| Layout::REPLICAS_DEFAULT));
     Ok(Axes {
-        voters: extra_flags.voters.clone(),
+        voter_counts: extra_flags.voters.clone(),
         // Without `--nodes`, each value of `--voters` also sets the cluster size, so that every node votes.
-        do_all_vote: !extra_flags.voters.is_empty() && options.args.nodes.is_none(),
+        all_nodes_vote: !extra_flags.voters.is_empty() && options.args.nodes.is_none(),
         programs: extra_flags.program.clone(),
-        mixes: extra_flags.workload.clone(),
+        workloads: extra_flags.workload.clone(),
         read_at: extra_flags.read_at.clone(),
         losses: extra_flags.loss.clone(),
-        downs: extra_flags.down.clone(),
+        failures: extra_flags.down.clone(),
         topologies: extra_flags.topology.clone(),
-        missed: extra_flags.missed.clone(),
+        missed_write_counts: extra_flags.missed.clone(),
         clocks: extra_flags.clock.clone(),
         layout: parse::layout(extra_flags.shards, replicas)?,
         // In `failover`, a node that is going to fail has clients until it does.
@@ -208,9 +208,9 @@ fn apply_profile_defaults(options: &Options, config: &mut CompareConfig) {
                 .links
                 .iter()
                 .flat_map(|links| pairs().map(|(from, to)| links.profile.link(from, to).latency));
-            let extra = latencies.max().unwrap_or_default() * FAILOVER_HOPS;
-            config.deadline =
-                (VOTERS_DEADLINE + Duration::from_secs(extra.as_secs())).min(super::DURATION_MAX);
+            let failover_time = latencies.max().unwrap_or_default() * FAILOVER_HOPS;
+            config.deadline = (VOTERS_DEADLINE + Duration::from_secs(failover_time.as_secs()))
+                .min(super::DURATION_MAX);
         }
         Some("partition") => {
             let split = Profile::builtin("split").expect("a built-in profile");
@@ -223,13 +223,13 @@ fn apply_profile_defaults(options: &Options, config: &mut CompareConfig) {
 }
 
 /// Sets the load parameters that the user did not give. Returns a note if some come from the baseline.
-fn complete_load(
+fn fill_in_load(
     options: &Options,
     axes: &Axes,
     baseline: Option<&Baseline>,
     config: &mut CompareConfig,
 ) -> Result<Option<String>, String> {
-    if !options.is_given("writes") && axes.missed.is_empty() {
+    if !options.is_given("writes") && axes.missed_write_counts.is_empty() {
         // Issue enough writes for the load to outlast the scheduled node failures and partitions.
         config.writes = writes_through_faults(config, axes).clamp(config.writes, WRITES_MAX);
     }
@@ -241,7 +241,7 @@ fn complete_load(
 }
 
 /// Drops the points that have no backup voter to read at. Fails if no point with `--read-at backup` remains.
-fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
+fn drop_points_without_backup(points: &mut Vec<Point>) -> Result<(), String> {
     let count_before = points.len();
     points.retain(|it| !it.lacks_backup());
     if points.len() < count_before
@@ -254,7 +254,7 @@ fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
 
 /// Drops the points in which `--down N` would stop every node, such as the one with 3 nodes in `--nodes 3,5 --down 3`.
 /// If N would stop even the largest cluster, its points stay, so that `check_point` reports the mistake.
-fn drop_total_failures(points: &mut Vec<Point>) {
+fn drop_points_without_survivors(points: &mut Vec<Point>) {
     let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
     points.retain(|point| !(point.configuration.nodes..largest).contains(&point.conditions.down));
 }
@@ -262,17 +262,18 @@ fn drop_total_failures(points: &mut Vec<Point>) {
 /// Keeps strong mode out of clusters that are too large for it, unless the user has chosen the modes. Returns a note
 /// for the report if strong mode is left out at any size.
 ///
-/// For a large cluster (`has_large_defaults`), `build_config` has normally removed strong mode already, and only the
+/// For a large cluster (`uses_large_cluster_defaults`), `build_config` has normally removed strong mode already, and only the
 /// note remains to be written. With `--fail-if` it keeps strong mode, and this function drops the points that do not
 /// fit into memory.
 fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
     // `--voters` selects strong mode, and axes that vary gossip select eventual mode. That counts as the user's choice.
-    let is_limited =
-        has_large_defaults(args, axes) && axes.voters.is_empty() && !axes.varies_gossip();
+    let may_leave_out = uses_large_cluster_defaults(args, axes)
+        && axes.voter_counts.is_empty()
+        && !axes.varies_gossip();
     let count_before = points.len();
-    points.retain(|it| !is_limited || !it.is_strong() || check_memory(it).is_ok());
+    points.retain(|it| !may_leave_out || !it.is_strong() || check_memory(it).is_ok());
     let has_strong = points.iter().any(Point::is_strong);
-    let is_left_out = is_limited && (points.len() < count_before || !has_strong);
+    let is_left_out = may_leave_out && (points.len() < count_before || !has_strong);
     is_left_out.then(|| {
         format!(
             "Strong mode is left out{}: above {FULL_DEFAULTS_NODES_MAX} nodes its cost grows too fast. To run it, pass \
@@ -292,9 +293,9 @@ fn store_points(stores: &[Store], axes: &Axes, config: &CompareConfig) -> Vec<Po
 
 /// Whether the defaults for large clusters apply: a size exceeds [`FULL_DEFAULTS_NODES_MAX`], and `--consistency` is
 /// not given.
-fn has_large_defaults(args: &CompareArgs, axes: &Axes) -> bool {
+fn uses_large_cluster_defaults(args: &CompareArgs, axes: &Axes) -> bool {
     args.nodes.iter().flatten().any(|nodes| *nodes > FULL_DEFAULTS_NODES_MAX)
-        && axes.levels.is_empty()
+        && axes.consistencies.is_empty()
 }
 
 /// Like `CompareArgs::config`, but with defaults that suit the axes.
@@ -306,7 +307,7 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
         consistency: vec![Consistency::Eventual, Consistency::Strong],
         ..args.clone()
     };
-    if has_large_defaults(&args, axes) {
+    if uses_large_cluster_defaults(&args, axes) {
         // Keep strong mode if `--fail-if` has conditions to check it against.
         if args.fail_if.is_empty() {
             args.consistency = vec![Consistency::Eventual];
@@ -322,15 +323,15 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
     let profile = if axes.programs.is_empty() { "lan" } else { "glomers" };
     args.profiles.get_or_insert_with(|| vec![profile.to_owned()]);
     // Some flags bring their own default load. The user's value wins, and then the first default that applies.
-    args.rate = args.rate.or(axes.missed.first().map(|_| CATCH_UP_RATE));
+    args.rate = args.rate.or(axes.missed_write_counts.first().map(|_| CATCH_UP_RATE));
     args.rate = args.rate.or(axes.programs.first().map(|_| PROGRAM_RATE));
     args.writes = args.writes.or(axes.programs.first().map(|_| PROGRAM_WRITES));
-    let appends = axes.mixes.contains(&Mix::Append);
-    args.rate = args.rate.or(appends.then_some(APPEND_RATE));
-    args.writes = args.writes.or(appends.then_some(APPEND_WRITES));
+    let has_append_workload = axes.workloads.contains(&Mix::Append);
+    args.rate = args.rate.or(has_append_workload.then_some(APPEND_RATE));
+    args.writes = args.writes.or(has_append_workload.then_some(APPEND_WRITES));
     args.rate = args.rate.or(axes.read_at.first().map(|_| READ_AT_RATE));
     args.writes = args.writes.or(axes.read_at.first().map(|_| READ_AT_WRITES));
-    args.nodes = args.nodes.or(axes.voters.iter().max().map(|voters_max| vec![*voters_max]));
+    args.nodes = args.nodes.or(axes.voter_counts.iter().max().map(|voters_max| vec![*voters_max]));
     let mut config = args.config()?;
     if args.strategies.is_none() {
         config.strategies.truncate(1);
@@ -339,7 +340,7 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
     if axes.varies_gossip() || !axes.programs.is_empty() {
         config.consistency.truncate(1);
     }
-    if !axes.voters.is_empty() {
+    if !axes.voter_counts.is_empty() {
         config.consistency = vec![Consistency::Strong];
     }
     let default_nodes = match axes.layout {
@@ -347,7 +348,7 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
         Some(layout) => 6.max(2 * layout.replicas()),
         // Nine nodes make a square grid.
         None if !axes.topologies.is_empty() => 9,
-        None if appends => 3,
+        None if has_append_workload => 3,
         None => 5,
     };
     for links in
@@ -356,8 +357,9 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
         links.nodes = vec![default_nodes];
     }
     // Each replica needs its own node. With `--missed`, one more node is absent during the load.
-    let nodes_min =
-        axes.layout.map_or(0, |layout| layout.replicas() + usize::from(!axes.missed.is_empty()));
+    let nodes_min = axes
+        .layout
+        .map_or(0, |layout| layout.replicas() + usize::from(!axes.missed_write_counts.is_empty()));
     if let Some(nodes) =
         config.links.iter().flat_map(|links| &links.nodes).find(|nodes| **nodes < nodes_min)
     {
@@ -373,15 +375,15 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
 /// - With `--voters`, the points stop 0, 1, 2, … nodes, until the majority is gone. This does not apply with `--down`,
 ///   `--read-at`, `--workload` or a profile that has faults.
 /// - Programs are linked in a grid, as in Maelstrom, because flooding a mesh takes n² messages.
-fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
+fn add_default_axes(axes: &mut Axes, config: &CompareConfig) {
     let profiles = || config.links.iter().map(|links| &links.profile);
-    if let Some(voters_max) = axes.voters.iter().max()
-        && axes.downs.len() + axes.read_at.len() + axes.mixes.len() == 0
+    if let Some(voters_max) = axes.voter_counts.iter().max()
+        && axes.failures.len() + axes.read_at.len() + axes.workloads.len() == 0
         && profiles().all(|it| it.faults.is_empty())
     {
         // At least one node stays up.
         let down_max = voters_max.div_ceil(2).min(voters_max - 1);
-        axes.downs = (0..=down_max).map(Down::Random).collect();
+        axes.failures = (0..=down_max).map(Down::Random).collect();
     }
     if !axes.programs.is_empty()
         && axes.topologies.is_empty()
@@ -393,7 +395,8 @@ fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
 
 /// Rejects the flags that cannot be used with `--program`.
 fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Result<(), String> {
-    let has_faults = axes.downs.len() + axes.missed.len() + axes.voters.len() > 0
+    let has_faults = axes.failures.len() + axes.missed_write_counts.len() + axes.voter_counts.len()
+        > 0
         || config.links.iter().any(|it| !it.profile.faults.is_empty());
     let reason = match () {
         () if axes.programs.is_empty() => return Ok(()),
@@ -405,7 +408,7 @@ fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Res
             "has nodes that never stop, as in Maelstrom: leave out --down, --missed, --voters and a profile's `down`, and cut links with --profiles split"
         }
         () if axes.layout.is_some() => "broadcasts every write to every node: leave out --shards",
-        () if axes.levels.iter().any(|it| it.guarantee.is_some()) => {
+        () if axes.consistencies.iter().any(|it| it.guarantee.is_some()) => {
             "has no request that waits for a write: leave out session and majority"
         }
         () => return Ok(()),
@@ -414,14 +417,14 @@ fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Res
 }
 
 /// Rejects lists that have duplicates or contradict each other, and values of `--missed` that are out of bounds.
-fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), CompareArgsError> {
+fn check_axes(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), CompareArgsError> {
     fn check_no_duplicates<T: PartialEq + std::fmt::Display>(
         flag: &'static str,
         list: &[T],
     ) -> Result<(), CompareArgsError> {
         if list.is_empty() { Ok(()) } else { check_distinct(flag, list) }
     }
-    check_no_duplicates("--consistency", &axes.levels)?;
+    check_no_duplicates("--consistency", &axes.consistencies)?;
     check_no_duplicates("--strategies", &axes.methods)?;
     check_no_duplicates(
         "--interval",
@@ -436,16 +439,16 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
     check_no_duplicates("--fanout", &axes.fanouts)?;
     check_no_duplicates("--rate", &axes.rates)?;
     check_no_duplicates("--loss", &axes.losses)?;
-    check_no_duplicates("--down", &axes.downs)?;
+    check_no_duplicates("--down", &axes.failures)?;
     check_no_duplicates("--topology", &axes.topologies)?;
-    check_no_duplicates("--missed", &axes.missed)?;
+    check_no_duplicates("--missed", &axes.missed_write_counts)?;
     check_no_duplicates("--clock", &axes.clocks)?;
-    check_no_duplicates("--voters", &axes.voters)?;
-    check_no_duplicates("--workload", &axes.mixes)?;
+    check_no_duplicates("--voters", &axes.voter_counts)?;
+    check_no_duplicates("--workload", &axes.workloads)?;
     check_no_duplicates("--read-at", &axes.read_at)?;
     check_no_duplicates("--program", &axes.programs)?;
     check_no_duplicates("--against", &stores.iter().map(|store| &store.name).collect::<Vec<_>>())?;
-    axes.missed
+    axes.missed_write_counts
         .iter()
         .try_for_each(|missed| check_bounds("--missed", *missed, 1, WRITES_MAX, "writes"))?;
     check_contradictions(axes, is_attached)
@@ -454,32 +457,36 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
 /// Rejects the lists that cannot be used together.
 fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArgsError> {
     // Without `--consistency`, `--voters` selects strong mode alone, and varying gossip selects eventual mode alone.
-    let is_only_strong = axes.levels.len() + axes.voters.len() > 0
-        && axes.levels.iter().all(|it| it.mode == Consistency::Strong);
-    let has_strong = (axes.levels.is_empty() && !axes.varies_gossip())
-        || axes.levels.iter().any(|level| level.mode == Consistency::Strong);
-    let has_session = axes.levels.iter().any(|level| level.guarantee == Some(Guarantee::Session));
+    let runs_only_strong = axes.consistencies.len() + axes.voter_counts.len() > 0
+        && axes.consistencies.iter().all(|it| it.mode == Consistency::Strong);
+    let runs_strong = (axes.consistencies.is_empty() && !axes.varies_gossip())
+        || axes.consistencies.iter().any(|level| level.mode == Consistency::Strong);
+    let has_session =
+        axes.consistencies.iter().any(|level| level.guarantee == Some(Guarantee::Session));
     Err(CompareArgsError::Together(match () {
-        () if is_only_strong && axes.varies_gossip() => {
+        () if runs_only_strong && axes.varies_gossip() => {
             "strong mode does not gossip its writes, so topologies, rumors, classic rounds and lists of --interval or --fanout \
              change nothing: add eventual to --consistency"
         }
-        () if !axes.voters.is_empty() && axes.layout.is_some() => {
+        () if !axes.voter_counts.is_empty() && axes.layout.is_some() => {
             "all replicas of a shard vote: with --shards, use --replicas in place of --voters"
         }
-        () if !axes.voters.is_empty()
-            && !is_only_strong
-            && axes.levels.iter().all(|it| it.mode != Consistency::Strong) =>
+        () if !axes.voter_counts.is_empty()
+            && !runs_only_strong
+            && axes.consistencies.iter().all(|it| it.mode != Consistency::Strong) =>
         {
             "only strong mode has voters: add it to --consistency, or leave out --voters"
         }
-        () if has_session && !axes.mixes.is_empty() => {
+        () if has_session && !axes.workloads.is_empty() => {
             "no client of a --workload reads its own write: leave out session or --workload"
         }
-        () if axes.mixes.contains(&Mix::Append) && !axes.read_at.is_empty() => {
+        () if axes.workloads.contains(&Mix::Append) && !axes.read_at.is_empty() => {
             "--workload append has no reads: leave it or --read-at out"
         }
-        () if axes.read_at.iter().any(|it| *it != ReadAt::Local) && !has_strong && !is_attached => {
+        () if axes.read_at.iter().any(|it| *it != ReadAt::Local)
+            && !runs_strong
+            && !is_attached =>
+        {
             "eventual mode reads only locally: add strong to --consistency, or leave out --read-at"
         }
         () if is_attached && axes.layout.is_some() => {
@@ -492,7 +499,7 @@ fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArg
         () if is_attached && axes.topologies.contains(&Topology::Profile) => {
             "a running cluster has no profile to take edges from: name another --topology"
         }
-        () if is_attached && axes.topologies.iter().any(|it| it.branches() > Some(2)) => {
+        () if is_attached && axes.topologies.iter().any(|it| it.child_count() > Some(2)) => {
             "running nodes may not know tree3 and tree4: name another --topology, or leave out --attach"
         }
         () if is_attached && axes.methods.iter().any(|it| it.is_classic) => {
@@ -511,7 +518,7 @@ fn check_point(point: &Point) -> Result<(), CompareArgsError> {
         "--voters",
         point.conditions.voters_wanted.unwrap_or(1),
         1,
-        point.voter_candidates().max(1),
+        point.voter_candidate_count().max(1),
         "voters, the number of nodes",
     )?;
     // The `joiner` is the node of `--missed`, which is absent during the load and then catches up.
@@ -521,8 +528,8 @@ fn check_point(point: &Point) -> Result<(), CompareArgsError> {
 
 /// Checks that each timed failure, from `--down NODE@START` or from the profile, can take place in this point's run.
 fn check_faults(point: &Point) -> Result<(), String> {
-    let (faults, nodes) = (point.conditions.chosen_faults(), point.configuration.nodes);
-    let failing: BTreeSet<_> =
+    let (faults, nodes) = (point.conditions.scheduled_faults(), point.configuration.nodes);
+    let failing_nodes: BTreeSet<_> =
         victims(faults.clone(), &Vec::from_iter(0..nodes)).iter().map(|(node, _)| *node).collect();
     for fault in faults {
         let reason = if point.conditions.joiner.is_some() {
@@ -531,7 +538,7 @@ fn check_faults(point: &Point) -> Result<(), String> {
             format!("names no node: they are n1 to n{nodes}, or 0 to {}", nodes - 1)
         } else if fault.start >= point.config.issuing() {
             "begins after the last write: raise --writes, or lower --rate".to_owned()
-        } else if failing.len() + point.conditions.down >= nodes {
+        } else if failing_nodes.len() + point.conditions.down >= nodes {
             "leaves no node for the clients: raise --nodes".to_owned()
         } else {
             continue;

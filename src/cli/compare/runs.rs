@@ -24,7 +24,7 @@ use crate::text::counted;
 const ESTIMATE_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// The report's note on why the figures of a `--program` differ from those that Maelstrom prints.
-const PROGRAM_UNITS: &str = "Maelstrom divides messages by broadcasts plus reads, which halves them, and its latency \
+const PROGRAM_UNITS_NOTE: &str = "Maelstrom divides messages by broadcasts plus reads, which halves them, and its latency \
     ends at the last stale read, before the last arrival. --challenge gives its figures.";
 
 /// Creates a progress bar for `total` runs.
@@ -55,21 +55,23 @@ pub(super) async fn measure(
 ) -> Result<(), String> {
     results.command = Some(plan.command_line());
     results.notes.extend(plan.notes.clone());
-    let (runs, expected) = (plan.points.len() * plan.config.runs, plan.expected_duration());
-    if expected >= ESTIMATE_THRESHOLD && results.question.is_none() {
+    let (run_count, expected_duration) =
+        (plan.points.len() * plan.config.runs, plan.expected_duration());
+    if expected_duration >= ESTIMATE_THRESHOLD && results.question.is_none() {
         // Round to the nearest minute.
-        let minutes = counted(expected.as_secs().saturating_add(30) / 60, "minute");
-        eprintln!("{runs} runs will take roughly {minutes}. Ctrl-C keeps the finished ones.");
+        let minutes = counted(expected_duration.as_secs().saturating_add(30) / 60, "minute");
+        eprintln!("{run_count} runs will take roughly {minutes}. Ctrl-C keeps the finished ones.");
     }
     // Leave SIGHUP alone, so that `nohup` works.
     let mut signals = Signals::new([Signal::Int, Signal::Term]).map_err(|it| it.to_string())?;
 
-    let program_points = plan.points.iter().filter(|it| it.conditions.program.is_some()).count();
-    results.notes.extend((program_points > 0).then(|| PROGRAM_UNITS.to_owned()));
+    let program_point_count =
+        plan.points.iter().filter(|it| it.conditions.program.is_some()).count();
+    results.notes.extend((program_point_count > 0).then(|| PROGRAM_UNITS_NOTE.to_owned()));
     // The errors of failed programs, by index in `plan.points`.
     let mut failures = BTreeMap::new();
 
-    let progress = runs_bar(runs as u64);
+    let progress = runs_bar(run_count as u64);
     let all_runs = async {
         for run_index in 0..plan.config.runs {
             for (index, point) in plan.points.iter().enumerate() {
@@ -80,8 +82,9 @@ pub(super) async fn measure(
                 progress.set_message(point.to_string());
                 // The `baseline` is an earlier report to compare with. If an older release wrote it, the same flags may
                 // have meant another experiment then. So adjust the point to match, and note each adjustment once.
-                let mut aligned = point.clone();
-                for note in baseline.map(|it| it.align(&mut aligned, run_index)).unwrap_or_default()
+                let mut adjusted_point = point.clone();
+                for note in
+                    baseline.map(|it| it.align(&mut adjusted_point, run_index)).unwrap_or_default()
                 {
                     if !results.notes.iter().any(|it| it == note) {
                         results.notes.push(note.to_owned());
@@ -92,14 +95,14 @@ pub(super) async fn measure(
                     signals.next().await;
                     is_stopped = true;
                 };
-                let run = run_once(plan, aligned, run_index, stop).await;
+                let run = run_once(plan, adjusted_point, run_index, stop).await;
                 let mut run = match run.map_err(|reason| format!("{point}: {reason}")) {
                     Err(reason) if point.conditions.program.is_some() && !is_stopped => {
                         results
                             .notes
                             .extend(reason.lines().next().map(|it| format!("Failed: {it}")));
                         failures.insert(index, reason);
-                        if failures.len() == program_points {
+                        if failures.len() == program_point_count {
                             return Ok(());
                         }
                         progress.inc(1);
@@ -121,24 +124,30 @@ pub(super) async fn measure(
     errors.reduce(|text, next| format!("{text}\n{next}")).map_or(Ok(()), Err)
 }
 
-/// Executes run number `run` of a point, and gives up when `stop` completes.
+/// Executes run number `run_index` of a point, and gives up when `stop` completes.
 async fn run_once(
     plan: &Plan,
     point: Point,
-    run: usize,
+    run_index: usize,
     stop: impl Future<Output = ()>,
 ) -> Result<Run, String> {
     let store = plan.stores.iter().find(|it| Some(&it.name) == point.conditions.store.as_ref());
     let measured: future::Boxed<_> = match (store.cloned(), point.conditions.program.clone()) {
-        (Some(store), _) => Box::pin(task::spawn_blocking(move || store.measure(&point, run))),
+        (Some(store), _) => {
+            Box::pin(task::spawn_blocking(move || store.measure(&point, run_index)))
+        }
         (_, Some(command)) => {
-            Box::pin(async move { program::measure(&command, &point, run).await })
+            Box::pin(async move { program::measure(&command, &point, run_index).await })
         }
         _ if plan.config.simulate => Box::pin(task::spawn_blocking(move || {
-            simulated::measure_point(&point, run).map_err(|it| it.to_string())
+            simulated::measure_point(&point, run_index).map_err(|it| it.to_string())
         })),
         // The runner of real nodes handles `stop` itself.
-        _ => return cluster::measure_point(&point, run, stop).await.map_err(|it| it.to_string()),
+        _ => {
+            return cluster::measure_point(&point, run_index, stop)
+                .await
+                .map_err(|it| it.to_string());
+        }
     };
     let stopped = async {
         stop.await;

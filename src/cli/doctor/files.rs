@@ -55,9 +55,9 @@ pub(super) fn check_secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
     }
 }
 
-/// Checks the data directory as a starting node would. If the user did not choose the directory (`is_named` is false),
+/// Checks the data directory as a starting node would. If the user did not choose the directory (`is_chosen_by_user` is false),
 /// being unable to create it is only a warning.
-pub(super) fn check_data_directory(path: &Path, is_named: bool) -> Vec<Finding> {
+pub(super) fn check_data_directory(path: &Path, is_chosen_by_user: bool) -> Vec<Finding> {
     let name = path.display();
     let examined = match examine(path) {
         Ok(examined) => examined,
@@ -81,7 +81,7 @@ pub(super) fn check_data_directory(path: &Path, is_named: bool) -> Vec<Finding> 
         Examined::New => format!("{name} is empty and can be written"),
         Examined::Begun => format!("{name} holds a node's data and can be written"),
     };
-    let mut findings = vec![match probe_writable(existing_path) {
+    let mut findings = vec![match try_writing_in(existing_path) {
         Ok(()) => Finding::ok("data", description),
         Err(error) => {
             let description = format!("{} cannot be written: {error}", existing_path.display());
@@ -91,7 +91,7 @@ pub(super) fn check_data_directory(path: &Path, is_named: bool) -> Vec<Finding> 
                 _ => writability_fix(&error, existing_path),
             };
             let fix = format!("{fix}, or choose another one with --data");
-            if is_named || examined != Examined::Absent {
+            if is_chosen_by_user || examined != Examined::Absent {
                 Finding::fail("data", description, fix)
             } else {
                 Finding::warn("data", format!("{name} cannot be created here: {description}"), fix)
@@ -164,21 +164,21 @@ fn writability_fix(error: &io::Error, path: &Path) -> String {
         io::ErrorKind::ReadOnlyFilesystem => {
             format!("mount the disk of {} for writing", path.display())
         }
-        _ => advice::take_over(path),
+        _ => advice::change_owner(path),
     }
 }
 
 /// Checks that `folder` is writable by creating and removing a file.
-fn probe_writable(folder: &Path) -> io::Result<()> {
-    let trial = folder.join(format!(".quorumor-doctor-{}", std::process::id()));
-    OpenOptions::new().write(true).create_new(true).open(&trial)?;
-    fs::remove_file(&trial)
+fn try_writing_in(folder: &Path) -> io::Result<()> {
+    let test_file = folder.join(format!(".quorumor-doctor-{}", std::process::id()));
+    OpenOptions::new().write(true).create_new(true).open(&test_file)?;
+    fs::remove_file(&test_file)
 }
 
 /// Warns if other accounts can access the directory.
 fn check_permissions(path: &Path) -> Option<Finding> {
     let mode = system::exposed_mode(&system::open_any(path).ok()?).ok()??;
-    let description = format!("{} is {}", path.display(), advice::exposure(mode));
+    let description = format!("{} is {}", path.display(), advice::describe_exposure(mode));
     Some(Finding::warn("data", description, advice::make_private(path)))
 }
 

@@ -58,16 +58,18 @@ pub(super) fn check_firewall(listen: SocketAddr) -> Vec<Finding> {
 }
 
 /// Checks the firewall of Windows or macOS, whose rules name programs instead of ports.
-fn check_program_firewall(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Finding {
+fn check_program_firewall(
+    ProgramFirewall { query, program_path, allow_command }: ProgramFirewall,
+) -> Finding {
     let (tool, arguments) = query;
     let rules = program_output(tool, arguments).unwrap_or_default();
-    if admits(&rules, &admitted) {
+    if admits(&rules, &program_path) {
         Finding::ok("firewall", "it admits this program")
     } else {
         Finding::warn(
             "firewall",
             "no rule that admits this program was seen",
-            format!("if peers cannot connect: {fix}"),
+            format!("if peers cannot connect: {allow_command}"),
         )
     }
 }
@@ -92,15 +94,20 @@ fn port_finding(
     port: u16,
     manager_command: Option<&str>,
 ) -> Finding {
-    let kind = protocol.to_uppercase();
+    let protocol_name = protocol.to_uppercase();
     let Some((chain, reason)) = find_blocking_chain(chains, port) else {
-        return Finding::ok("firewall", format!("no visible rule blocks {kind} port {port}"));
+        return Finding::ok(
+            "firewall",
+            format!("no visible rule blocks {protocol_name} port {port}"),
+        );
     };
     let description = match reason {
-        Closed::ByPortRule(rule) => format!("{kind} port {port} is closed by `{rule}` ({chain})"),
-        Closed::ByDefault => {
+        BlockReason::PortRule(rule) => {
+            format!("{protocol_name} port {port} is closed by `{rule}` ({chain})")
+        }
+        BlockReason::CatchAll => {
             format!(
-                "packets from outside are dropped, and nothing lets {kind} port {port} in ({chain})"
+                "packets from outside are dropped, and nothing lets {protocol_name} port {port} in ({chain})"
             )
         }
     };
@@ -159,19 +166,20 @@ enum Verdict {
 
 /// Why a port is closed.
 #[derive(Debug, PartialEq, Eq)]
-enum Closed {
+enum BlockReason {
     /// This rule names the port and drops it.
-    ByPortRule(String),
+    PortRule(String),
     /// An unconditional rule or the default policy drops it.
-    ByDefault,
+    CatchAll,
 }
 
 /// Returns the first input chain that blocks a port, and the reason.
-fn find_blocking_chain(chains: &[Chain], port: u16) -> Option<(&Chain, Closed)> {
+fn find_blocking_chain(chains: &[Chain], port: u16) -> Option<(&Chain, BlockReason)> {
     chains.iter().filter(|chain| chain.is_input).find_map(|chain| {
-        let (is_conditional, depth) = (false, 0);
-        let by_policy = if chain.drops_by_default { Err(Closed::ByDefault) } else { Ok(()) };
-        let decided = evaluate(chains, chain, port, is_conditional, depth).unwrap_or(by_policy);
+        let (is_after_conditional_jump, depth) = (false, 0);
+        let by_policy = if chain.drops_by_default { Err(BlockReason::CatchAll) } else { Ok(()) };
+        let decided =
+            evaluate(chains, chain, port, is_after_conditional_jump, depth).unwrap_or(by_policy);
         decided.err().map(|reason| (chain, reason))
     })
 }
@@ -179,15 +187,15 @@ fn find_blocking_chain(chains: &[Chain], port: u16) -> Option<(&Chain, Closed)> 
 /// Evaluates a chain for a port. Returns `Ok` if a rule accepts the port, `Err` if one drops it, and `None` if no rule
 /// decides.
 ///
-/// `is_conditional` means that a jump with a condition has led here. Whether a packet meets that condition is unknown,
+/// `is_after_conditional_jump` means that a jump with a condition has led here. Whether a packet meets that condition is unknown,
 /// so only the rules that name the port can then decide.
 fn evaluate(
     chains: &[Chain],
     chain: &Chain,
     port: u16,
-    is_conditional: bool,
+    is_after_conditional_jump: bool,
     depth: usize,
-) -> Option<Result<(), Closed>> {
+) -> Option<Result<(), BlockReason>> {
     chain.rules.iter().find_map(|rule| {
         let names_port = match &rule.ports {
             Some(ports) if !ports.iter().any(|(from, to)| (*from..=*to).contains(&port)) => {
@@ -195,19 +203,19 @@ fn evaluate(
             }
             ports => ports.is_some(),
         };
-        let can_decide = names_port || !(rule.has_condition || is_conditional);
+        let can_decide = names_port || !(rule.has_condition || is_after_conditional_jump);
         match &rule.verdict {
             Verdict::Accept if can_decide => Some(Ok(())),
-            Verdict::Drop if names_port => Some(Err(Closed::ByPortRule(rule.text.clone()))),
-            Verdict::Drop if can_decide => Some(Err(Closed::ByDefault)),
+            Verdict::Drop if names_port => Some(Err(BlockReason::PortRule(rule.text.clone()))),
+            Verdict::Drop if can_decide => Some(Err(BlockReason::CatchAll)),
             Verdict::Jump(to) if depth < JUMPS_MAX => {
-                let mut others = chains.iter().filter(|it| it.table == chain.table);
-                let to = others.find(|it| it.name == *to)?;
+                let mut chains_in_table = chains.iter().filter(|it| it.table == chain.table);
+                let target_chain = chains_in_table.find(|it| it.name == *to)?;
                 evaluate(
                     chains,
-                    to,
+                    target_chain,
                     port,
-                    is_conditional || (rule.has_condition && !names_port),
+                    is_after_conditional_jump || (rule.has_condition && !names_port),
                     depth + 1,
                 )
             }

@@ -32,7 +32,7 @@ use serde::Serialize;
 use self::running::RunningNode;
 use super::Exit;
 use super::exit::{json_text, print};
-use super::node::problems;
+use super::node::setting_problems;
 use super::settings::{Settings, parse};
 use super::stored::{self, JoinFiles};
 use crate::text::printable;
@@ -139,9 +139,9 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Ok(given) => given,
         Err(exit) => return exit,
     };
-    let queried = RunningNode::query(given.http());
-    let service = running::check_service(&queried, &given);
-    let running = queried.ok();
+    let query_result = RunningNode::query(given.http());
+    let service_finding = running::check_service(&query_result, &given);
+    let running = query_result.ok();
     // Settings that were not given come from the running node, or else from what `--create` or `--join` has stored.
     let settings = match &running {
         Some(node) => node.resolve_settings(given),
@@ -152,7 +152,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Err(exit) => return exit,
     };
     let mut findings = check_all(&settings, running.as_ref());
-    findings.insert(0, service);
+    findings.insert(0, service_finding);
     let verdict =
         findings.iter().filter(|it| it.checked).map(|it| it.health).max().unwrap_or(Health::Ok);
     let report = Report { verdict, findings };
@@ -162,22 +162,22 @@ pub fn run(args: &DoctorArgs) -> Exit {
 /// Runs the checks that need the resolved settings, in the order of the report.
 fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding> {
     let listen = settings.listen();
-    let mut findings = vec![match stored::missing_secret(settings) {
+    let mut findings = vec![match stored::missing_secret_warning(settings) {
         Some(fix) => Finding::fail("secret", "none, but the data directory was used with one", fix),
         None => files::check_secret(settings.secret_file.as_deref(), listen),
     }];
     findings.extend(running.and_then(|node| node.check_reachable(settings)));
     findings.extend(
-        problems(settings).map(|(check, problem)| {
+        setting_problems(settings).map(|(check, problem)| {
             Finding::fail(check, problem, "correct or remove this setting")
         }),
     );
     let data = settings.data_directory();
     if let Some(path) = data {
-        let is_named = settings.data.is_some();
-        findings.extend(files::check_data_directory(path, is_named));
-        let wanted = parse::layout(settings.shards, settings.replicas);
-        findings.extend(wanted.ok().and_then(|wanted| files::check_layout(path, wanted)));
+        let is_chosen_by_user = settings.data.is_some();
+        findings.extend(files::check_data_directory(path, is_chosen_by_user));
+        let wanted_layout = parse::layout(settings.shards, settings.replicas);
+        findings.extend(wanted_layout.ok().and_then(|wanted| files::check_layout(path, wanted)));
     }
     findings.extend(files::check_previous_directory(settings));
     findings.extend(check_ports(settings, running));
@@ -185,9 +185,9 @@ fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding>
     // the LAN. Check the address that it will have afterwards, so that a denial shows before the user tries to join.
     // The denial is a failure only if the node is set to listen on the LAN already, and is not running with all of its
     // links.
-    let needs_links =
+    let is_denial_fatal =
         !listen.ip().is_loopback() && !running.is_some_and(RunningNode::has_all_links);
-    findings.extend(network::check_lan_permission(settings.listen_with_secret(), needs_links));
+    findings.extend(network::check_lan_permission(settings.listen_with_secret(), is_denial_fatal));
     findings.extend(network::check_interfaces(listen));
     findings.extend(firewall::check_firewall(listen));
     findings.extend(peers::check_peers(settings, data, running));
@@ -220,8 +220,8 @@ fn check_ports(settings: &Settings, running: Option<&RunningNode>) -> Vec<Findin
     );
     if settings.secret_file.is_some() {
         // Only invitations need this port, so a problem with it is at most a warning.
-        let port = network::check_tcp_port("join port", "--listen", listen, node_process);
-        findings.push(Finding { health: port.health.min(Health::Warn), ..port });
+        let finding = network::check_tcp_port("join port", "--listen", listen, node_process);
+        findings.push(Finding { health: finding.health.min(Health::Warn), ..finding });
     }
     findings
 }
@@ -230,13 +230,12 @@ fn check_ports(settings: &Settings, running: Option<&RunningNode>) -> Vec<Findin
 fn print_report(report: &Report, is_json: bool) -> Exit {
     let text = if is_json { json_text(report) } else { as_text(report) };
     let printed = print(&text);
-    let failed = report.findings.iter().filter(|it| it.health == Health::Fail).count();
-    match (printed, failed) {
+    let failed_count = report.findings.iter().filter(|it| it.health == Health::Fail).count();
+    match (printed, failed_count) {
         (Exit::Ok, 0) => Exit::Ok,
         (Exit::Ok, 1) => Exit::Failed.because("1 check failed; apply the fix shown for it"),
-        (Exit::Ok, _) => {
-            Exit::Failed.because(format!("{failed} checks failed; apply the fixes shown for them"))
-        }
+        (Exit::Ok, _) => Exit::Failed
+            .because(format!("{failed_count} checks failed; apply the fixes shown for them")),
         (failed_to_print, _) => failed_to_print,
     }
 }

@@ -21,9 +21,9 @@ const MTU_MIN: u32 = 1280;
 type NodeProcess = Option<Option<u32>>;
 
 /// Checks that the UDP port for peers is free or held by a node.
-pub(super) fn check_udp_port(listen: SocketAddr, node: NodeProcess) -> Finding {
+pub(super) fn check_udp_port(listen: SocketAddr, node_process: NodeProcess) -> Finding {
     let bound = UdpSocket::bind(listen).map(drop);
-    port_finding("peer port", "UDP", "--listen", listen, bound, node)
+    port_finding("peer port", "UDP", "--listen", listen, bound, node_process)
 }
 
 /// Checks that a TCP port is free or held by a node. `flag` is the setting that selects the port.
@@ -31,10 +31,10 @@ pub(super) fn check_tcp_port(
     check: &'static str,
     flag: &str,
     address: SocketAddr,
-    node: NodeProcess,
+    node_process: NodeProcess,
 ) -> Finding {
     let bound = TcpListener::bind(address).map(drop);
-    port_finding(check, "TCP", flag, address, bound, node)
+    port_finding(check, "TCP", flag, address, bound, node_process)
 }
 
 /// Turns the result of binding `address` into a finding. A port in use is no problem if a Quorumor process holds it.
@@ -44,7 +44,7 @@ fn port_finding(
     flag: &str,
     address: SocketAddr,
     bound: io::Result<()>,
-    node: NodeProcess,
+    node_process: NodeProcess,
 ) -> Finding {
     let error = match bound {
         Ok(()) => return Finding::ok(check, format!("{address} ({protocol}) is free")),
@@ -52,7 +52,9 @@ fn port_finding(
     };
     match error.kind() {
         io::ErrorKind::AddrInUse => match port_holder(protocol, address.port()) {
-            Some(process) if node == Some(Some(process.pid)) || is_this_program(&process) => {
+            Some(process)
+                if node_process == Some(Some(process.pid)) || is_this_program(&process) =>
+            {
                 Finding::ok(
                     check,
                     format!("{address} ({protocol}): in use by a node (process {})", process.pid),
@@ -64,7 +66,7 @@ fn port_finding(
                 format!("stop that program, or choose another address with {flag}"),
             ),
             // The holder is hidden, as when it belongs to another account.
-            None if node.is_some() => Finding::skipped(
+            None if node_process.is_some() => Finding::skipped(
                 check,
                 format!("{address} ({protocol}): in use, probably by the running node"),
             ),
@@ -73,7 +75,7 @@ fn port_finding(
                 format!("{address} ({protocol}) is taken by another program"),
                 format!(
                     "{} shows which; stop it, or choose another address with {flag}",
-                    advice::LISTENERS
+                    advice::SHOW_LISTENERS
                 ),
             ),
         },
@@ -110,18 +112,18 @@ fn is_this_program(process: &Process) -> bool {
 /// Returns the process that holds a port. Processes of other accounts may be hidden.
 fn port_holder(protocol: &str, port: u16) -> Option<Process> {
     let protocol = if protocol == "UDP" { Protocol::UDP } else { Protocol::TCP };
-    let holds = |listener: &Listener| {
+    let is_on_port = |listener: &Listener| {
         listener.protocol == protocol
             && listener.socket.port() == port
             && (protocol == Protocol::UDP || listener.state == SocketState::Listen)
     };
-    Some(listeners::get_all().ok()?.into_iter().find(holds)?.process)
+    Some(listeners::get_all().ok()?.into_iter().find(is_on_port)?.process)
 }
 
-/// Reports if the system denies LAN access to a node at `listen`. That is a failure if the node `needs_links`, and
+/// Reports if the system denies LAN access to a node at `listen`. That is a failure if the node `is_denial_fatal`, and
 /// otherwise a warning.
-pub(super) fn check_lan_permission(listen: SocketAddr, needs_links: bool) -> Option<Finding> {
-    let report = if needs_links { Finding::fail } else { Finding::warn };
+pub(super) fn check_lan_permission(listen: SocketAddr, is_denial_fatal: bool) -> Option<Finding> {
+    let report = if is_denial_fatal { Finding::fail } else { Finding::warn };
     is_lan_denied(listen)
         .then(|| report("permission", advice::LAN_DENIED_CAUSE, advice::LAN_DENIED_REMEDY))
 }
@@ -158,11 +160,11 @@ pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
     let multicast_findings = Vec::from_iter(local_interfaces.iter().map(check_multicast));
     // Every Mac has interfaces that refuse multicast. Discovery needs only one LAN interface on which it works. If
     // there is one, the warnings about the other interfaces become `ok` findings.
-    let lans = lan_indexes(&local_interfaces);
+    let lan_interface_indexes = lan_indexes(&local_interfaces);
     let on_lan = local_interfaces
         .iter()
         .zip(&multicast_findings)
-        .filter(|(interface, _)| lans.contains(&interface.index));
+        .filter(|(interface, _)| lan_interface_indexes.contains(&interface.index));
     let multicast_works = on_lan
         .flat_map(|(_, multicast_findings)| multicast_findings)
         .any(|finding| finding.health == Health::Ok);
@@ -206,35 +208,39 @@ fn check_mtu(interface: &Interface) -> Finding {
 /// Checks that multicast discovery could work on this interface. One working IP version is enough.
 fn check_multicast(interface: &Interface) -> Vec<Finding> {
     let name = &interface.name;
-    let probes = interface.probe();
+    let loopback_results = interface.probe();
     let fix = |description: &str| {
         format!(
             "{description}; until then name the other peers with --peer ADDR, or stay with --discovery off"
         )
     };
-    let worked: Vec<_> =
-        probes.iter().filter(|(_, result)| matches!(result, Ok(true))).map(|(ip, _)| *ip).collect();
-    if !worked.is_empty() {
-        let description = format!("{name}: multicast loopback works ({})", worked.join(", "));
+    let working_ip_versions: Vec<_> = loopback_results
+        .iter()
+        .filter(|(_, result)| matches!(result, Ok(true)))
+        .map(|(ip_version, _)| *ip_version)
+        .collect();
+    if !working_ip_versions.is_empty() {
+        let description =
+            format!("{name}: multicast loopback works ({})", working_ip_versions.join(", "));
         return vec![Finding::ok("multicast", description)];
     }
-    let to_finding = |(ip, result): (&str, io::Result<bool>)| match result {
+    let to_finding = |(ip_version, result): (&str, io::Result<bool>)| match result {
         Err(error) => Finding::warn(
             "multicast",
-            format!("{name} ({ip}): {error}"),
+            format!("{name} ({ip_version}): {error}"),
             fix(&format!(
                 "{}, turn on multicast for {name}, and look for 224.0.0.0/4 in {}",
                 advice::remedy_for_send_error(&error),
-                advice::ROUTES
+                advice::SHOW_ROUTES
             )),
         ),
         Ok(_) => Finding::warn(
             "multicast",
-            format!("{name} ({ip}): a multicast probe was not received"),
+            format!("{name} ({ip_version}): a multicast probe was not received"),
             fix(&format!("let UDP port {MDNS_PORT} through the firewall")),
         ),
     };
-    probes.into_iter().map(to_finding).collect()
+    loopback_results.into_iter().map(to_finding).collect()
 }
 
 /// Checks that a UDP packet to this interface's own address arrives.
@@ -260,7 +266,7 @@ fn check_self_delivery(interface: &Interface) -> Vec<Finding> {
         Err(error) => Finding::warn(
             "udp",
             format!("no packet can be sent to {own_address}: {error}"),
-            format!("{} shows the routes", advice::ROUTES),
+            format!("{} shows the routes", advice::SHOW_ROUTES),
         ),
     }]
 }

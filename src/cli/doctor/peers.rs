@@ -32,27 +32,27 @@ pub(super) fn check_peers(
 ) -> Vec<Finding> {
     // Other checks report the settings that cannot be used.
     let Some(trial) = build_trial(settings, data).map(Arc::new) else { return Vec::new() };
-    // `addresses` will get a trial handshake. `foreign_nodes` are the nodes of other clusters that mDNS finds.
-    let (mut findings, mut addresses, mut foreign_nodes) =
+    // `addresses_to_try` will get a trial handshake. `foreign_nodes` are the nodes of other clusters that mDNS finds.
+    let (mut findings, mut addresses_to_try, mut foreign_nodes) =
         (Vec::new(), BTreeSet::new(), Vec::new());
     for peer in settings.peer.iter().flatten() {
         match trial.resolve(&peer.host, peer.port) {
-            Ok(found) => addresses.extend(found),
+            Ok(found) => addresses_to_try.extend(found),
             Err(link_failure) => findings.push(failure_finding(peer, link_failure)),
         }
     }
     // The list of peers may include this node, so leave out its own advertised address.
     if let Some(advertised) = &settings.advertise {
         let own_addresses = trial.resolve(&advertised.host, advertised.port).unwrap_or_default();
-        addresses.retain(|address| !own_addresses.contains(address));
+        addresses_to_try.retain(|address| !own_addresses.contains(address));
     }
-    let named_addresses = addresses.clone();
-    let discovers = settings.discovers();
-    if discovers {
+    let configured_addresses = addresses_to_try.clone();
+    let uses_mdns = settings.has_discovery();
+    if uses_mdns {
         for (address, link_failure) in future::block_on(trial.browse()) {
             match link_failure {
-                None => drop(addresses.insert(address)),
-                Some(link_failure) if !addresses.contains(&address) => {
+                None => drop(addresses_to_try.insert(address)),
+                Some(link_failure) if !addresses_to_try.contains(&address) => {
                     foreign_nodes.push((address, link_failure));
                 }
                 // `--peer` names this foreign node, so its trial handshake will report it.
@@ -61,7 +61,7 @@ pub(super) fn check_peers(
         }
     }
     for Link { address, name, relay } in node.iter().flat_map(|it| it.links()) {
-        addresses.remove(&address);
+        addresses_to_try.remove(&address);
         let through = relay.map(|it| format!(" through '{it}'")).unwrap_or_default();
         findings.push(Finding::ok(CHECK, format!("{address}: '{name}' is linked{through}")));
     }
@@ -70,11 +70,11 @@ pub(super) fn check_peers(
         (address, task::spawn(async move { trial.handshake(address).await }))
     };
     // Collect the tasks first, so that all handshakes run concurrently.
-    for (address, trial_task) in Vec::from_iter(addresses.into_iter().map(spawn)) {
+    for (address, trial_task) in Vec::from_iter(addresses_to_try.into_iter().map(spawn)) {
         let trial_result = future::block_on(trial_task);
         findings.push(evaluate_trial(
             address,
-            named_addresses.contains(&address),
+            configured_addresses.contains(&address),
             trial_result,
             settings,
             node,
@@ -91,7 +91,7 @@ pub(super) fn check_peers(
         let nodes = counted(foreign_nodes.len() as u64, "node");
         findings.push(Finding::ok(CHECK, format!("ignoring {nodes} of other clusters on the LAN")));
     }
-    if discovers && findings.is_empty() {
+    if uses_mdns && findings.is_empty() {
         let description =
             "mDNS finds no other node; if one is running, name it with --peer to test it";
         findings.push(Finding::skipped(CHECK, description));
@@ -119,10 +119,10 @@ pub(super) fn check_unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
 }
 
 /// Evaluates a trial handshake with an address at which the node has no link. On success, `trial_result` has the peer's
-/// name. `is_named` says whether `--peer` gave the address, as opposed to mDNS.
+/// name. `is_configured` says whether `--peer` gave the address, as opposed to mDNS.
 fn evaluate_trial(
     address: SocketAddr,
-    is_named: bool,
+    is_configured: bool,
     trial_result: Result<String, LinkFailure>,
     settings: &Settings,
     node: Option<&RunningNode>,
@@ -157,7 +157,7 @@ fn evaluate_trial(
             )
         }
         // mDNS may have found a second address of a peer that is already linked, so this is only a warning.
-        (Err(link_failure), Some(node), None) if !is_named && node.has_all_links() => {
+        (Err(link_failure), Some(node), None) if !is_configured && node.has_all_links() => {
             Finding::warn(
                 CHECK,
                 with_address(&format!(
@@ -184,7 +184,7 @@ fn build_trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
     let id = data.and_then(examine_id);
     // Assume that a used directory without a cluster record holds data.
     let assumed_membership = Membership { has_data: id.is_some(), ..Membership::default() };
-    let max = settings.wire_level.unwrap_or(u8::MAX).min(Levels::BUILD.max);
+    let wire_level_max = settings.wire_level.unwrap_or(u8::MAX).min(Levels::BUILD.max);
     let is_remote = |peer: &PeerAddress| {
         (&*peer.host, peer.port)
             .to_socket_addrs()
@@ -200,13 +200,13 @@ fn build_trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
         cluster: settings.cluster.clone().unwrap_or(defaults.cluster),
         secret: read(settings.secret_file.as_deref())?.unwrap_or_else(Secret::public),
         second_secret: read(settings.second_secret_file.as_deref())?,
-        levels: Levels { max, ..Levels::BUILD },
+        levels: Levels { max: wire_level_max, ..Levels::BUILD },
         layout: data
             .and_then(|path| examine_layout(path, wanted_layout).ok())
             .unwrap_or(wanted_layout),
         membership: data
             .and_then(ClusterRecord::read)
             .map_or(assumed_membership, |it| it.membership),
-        merges: settings.merge,
+        accepts_any_cluster: settings.merge,
     })
 }

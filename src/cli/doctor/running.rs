@@ -16,7 +16,7 @@ use crate::cli::settings::Settings;
 use crate::cli::settings::parse::Listen;
 use crate::cli::stored::JoinFiles;
 use crate::protocol::config::Durability;
-use crate::protocol::model::estimate::LOSS_NOTABLE;
+use crate::protocol::model::estimate::LOSS_WARNING_MIN;
 use crate::storage::lock_holder;
 use crate::text::counted;
 
@@ -147,9 +147,9 @@ impl RunningNode {
     pub(super) fn check_consistency(&self) -> Vec<Finding> {
         const CHECK: &str = "consistency";
         let text = |name: &str| self.status["strong"][name].as_str();
-        let waits =
+        let wait_warning =
             text("waits").map(|description| format!("the running node waits for {description}"));
-        let warnings = waits.as_deref().into_iter().chain(text("warning"));
+        let warnings = wait_warning.as_deref().into_iter().chain(text("warning"));
         let fix = "`quorumor status` shows the members and voters";
         let mut findings =
             Vec::from_iter(warnings.map(|description| Finding::warn(CHECK, description, fix)));
@@ -164,7 +164,7 @@ impl RunningNode {
         self.status_array("peers").filter_map(|peer| {
             let loss = self.status["packet_loss"][peer["node"].as_str()?]
                 .as_f64()
-                .filter(|it| *it >= LOSS_NOTABLE.into())?;
+                .filter(|it| *it >= LOSS_WARNING_MIN.into())?;
             let description = format!(
                 "the link to {} has lately lost {:.0}% of its packets",
                 crate::text::printable(peer["name"].as_str()?),
@@ -193,21 +193,23 @@ fn address_of(peer: &Value) -> Option<SocketAddr> {
 
 /// Checks that a node is running with these settings, and reports the node's own diagnosis (`verdict` in `/status`).
 pub(super) fn check_service(
-    queried: &Result<RunningNode, FetchError>,
+    query_result: &Result<RunningNode, FetchError>,
     settings: &Settings,
 ) -> Finding {
     const CHECK: &str = "service";
-    // `holder` is `Some` if a process has locked the data directory, and contains its id if that is known.
-    let (http, holder) = (settings.http(), settings.data_directory().and_then(lock_holder));
-    let diagnosis = match queried {
+    // `locking_process` is `Some` if a process has locked the data directory, and contains its id if that is known.
+    let (http, locking_process) =
+        (settings.http(), settings.data_directory().and_then(lock_holder));
+    let diagnosis = match query_result {
         Ok(node) => &node.status["verdict"],
         Err(FetchError::TimedOut) => {
-            let process =
-                holder.flatten().map_or("a program".to_owned(), |id| format!("process {id}"));
+            let process = locking_process
+                .flatten()
+                .map_or("a program".to_owned(), |id| format!("process {id}"));
             let fix = "if it is suspended, as by Ctrl-Z, resume it with `fg`; otherwise restart it";
             return Finding::fail(CHECK, format!("{process} does not answer at {http}"), fix);
         }
-        Err(_) if holder.is_some() => {
+        Err(_) if locking_process.is_some() => {
             let description =
                 format!("a node has this data directory, but does not listen at {http}");
             return Finding::warn(

@@ -13,7 +13,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::cli::Exit;
-use crate::cli::join::{self, BY_FACETWIT, JoiningProgram};
+use crate::cli::join::{self, FACETWIT_MARK, JoiningProgram};
 use crate::cli::node::occupied;
 use crate::cli::settings::Settings;
 use crate::cli::stored::{self, JoinFiles, is_used};
@@ -35,10 +35,11 @@ const CREATED_MARK: &str = "# The settings of the group that was created here.\n
 pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
     let first_directory = stored::directory_for("--create", &settings)?;
     let is_taken = |it: &Path| is_used(it) || JoinFiles::JOINED.secret_file(it).exists();
-    let created = last_matching(first_directory, |it| join::is_marked(it, CREATED_MARK));
-    let data = Some(created.unwrap_or_else(|| next_free(first_directory, is_taken)));
+    let created_directory = last_matching(first_directory, |it| join::is_marked(it, CREATED_MARK));
+    let data = Some(created_directory.unwrap_or_else(|| next_free(first_directory, is_taken)));
     let settings = Settings { data, ..settings };
-    let prints_join_code = stored::create(&settings, &[CREATED_MARK, BY_FACETWIT].concat())?;
+    let prints_join_code =
+        stored::store_secret_and_settings(&settings, &[CREATED_MARK, FACETWIT_MARK].concat())?;
     if !prints_join_code {
         eprintln!(
             "resuming this folder's group; `quorumor invite` adds a laptop. For a new group, use a new folder"
@@ -63,9 +64,11 @@ pub(super) async fn resolve_settings(
     if uses_stored_secret {
         // Step 1: get the secret. A code that was redeemed before has left its own mark (`join::heading`) in some
         // directory, and a new code gets the next free directory. Without a code, look for FaceTwit's mark.
-        let mark = code.map_or(BY_FACETWIT.to_owned(), join::heading);
-        let joined = last_matching(&first_directory, |directory| join::is_marked(directory, &mark));
-        let Some(directory) = joined.or_else(|| code.map(|_| next_free(&first_directory, is_used)))
+        let mark = code.map_or(FACETWIT_MARK.to_owned(), join::code_heading);
+        let marked_directory =
+            last_matching(&first_directory, |directory| join::is_marked(directory, &mark));
+        let Some(directory) =
+            marked_directory.or_else(|| code.map(|_| next_free(&first_directory, is_used)))
         else {
             return Ok(settings);
         };
@@ -90,13 +93,13 @@ pub(super) async fn resolve_settings(
         Some(record) => record.membership.belongs_to(&secret, cluster),
         None => !uses_stored_secret && is_used(directory),
     };
-    let is_recorded = |directory: &Path| ClusterRecord::read(directory).is_some();
+    let has_cluster_record = |directory: &Path| ClusterRecord::read(directory).is_some();
     // Prefer a directory that the group has used before. Otherwise take the directory of step 1, unless it is used and
     // its record names another group. Otherwise take the next free one.
     let secret_directory = settings
         .data
         .clone()
-        .filter(|data| uses_stored_secret && !(is_used(data) && is_recorded(data)));
+        .filter(|data| uses_stored_secret && !(is_used(data) && has_cluster_record(data)));
     let directory = last_matching(&first_directory, belongs_to_group)
         .or(secret_directory)
         .unwrap_or_else(|| next_free(&first_directory, is_used));

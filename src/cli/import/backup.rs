@@ -49,17 +49,17 @@ pub(in crate::cli) struct Plan<'a> {
 
 /// Verifies the whole file, and then writes its keys. Blocks.
 pub(in crate::cli) fn run(mut file: File, target: &Target, plan: &Plan<'_>) -> Exit {
-    let shown = plan.path.display();
-    let keys = match count_keys(&mut file, plan.prefix) {
+    let shown_path = plan.path.display();
+    let key_count = match count_keys(&mut file, plan.prefix) {
         Ok(0) if !plan.prefix.is_empty() => {
             let prefix = plan.prefix.escape_ascii();
             return Exit::NotFound.because(format!(
-                "no key in {shown} begins with \"{prefix}\"; --prefix takes no pattern"
+                "no key in {shown_path} begins with \"{prefix}\"; --prefix takes no pattern"
             ));
         }
         Ok(keys) => keys,
         Err(error) => {
-            return Exit::Failed.because(format!("{shown}: {error}; nothing was restored"));
+            return Exit::Failed.because(format!("{shown_path}: {error}; nothing was restored"));
         }
     };
     let target = match target.connect() {
@@ -67,24 +67,24 @@ pub(in crate::cli) fn run(mut file: File, target: &Target, plan: &Plan<'_>) -> E
         Err(failure) => return failure.into(),
     };
     let mut summary = Summary::new(if plan.is_dry_run { Job::DryRun } else { Job::Restore });
-    summary.begin(vec![shown.to_string()], keys);
+    summary.begin(vec![shown_path.to_string()], key_count);
     let outcome = restore(file, target, plan, &mut summary);
     summary.finish(outcome.err(), plan.json)
 }
 
 /// Counts the keys to restore, and rewinds the file.
 fn count_keys(file: &mut File, prefix: &[u8]) -> Result<u64, MakeError> {
-    let (bar, mut keys) = (bytes_bar(file.metadata().ok().map(|it| it.len())), 0);
+    let (bar, mut key_count) = (bytes_bar(file.metadata().ok().map(|it| it.len())), 0);
     bar.set_prefix("checking ");
     let count_piece = |cells: &[BackedUp]| {
-        keys += key_names(cells, prefix).values().map(|names| names.len() as u64).sum::<u64>();
+        key_count += key_names(cells, prefix).values().map(|names| names.len() as u64).sum::<u64>();
         Ok::<_, MakeError>(())
     };
     let warning = each_piece(&mut *file, |bytes| bar.set_position(bytes), count_piece);
     bar.finish_and_clear();
     print_warning(warning?);
     file.rewind().map_err(MakeError::Read)?;
-    Ok(keys)
+    Ok(key_count)
 }
 
 /// Copies the backup's keys to the target, piece by piece, and then verifies that the target still has them.
@@ -113,14 +113,14 @@ fn restore(
         }
         let mut piece = Piece::new(cells, wall);
         for (database, names) in names {
-            let number = database.index() as u32;
+            let database_index = database.index() as u32;
             piece.database = database;
-            target.query::<()>(&command("SELECT", number))?;
-            summary.begin_database(number);
+            target.query::<()>(&command("SELECT", database_index))?;
+            summary.begin_database(database_index);
             let mut copier = Copier {
                 source: &mut piece,
                 target: &mut target,
-                database: number,
+                database: database_index,
                 existing: plan.existing,
                 field_ttls: FieldTtls::Absent,
                 is_strong,
@@ -135,7 +135,7 @@ fn restore(
                 partial::discard_drafts(copier.target)?;
             }
             for names in names.chunks(BATCH_KEYS).map(<[_]>::to_vec) {
-                if plan.is_dry_run { copier.dry_run(names) } else { copier.copy_named(names) }?;
+                if plan.is_dry_run { copier.dry_run(names) } else { copier.copy_by_name(names) }?;
             }
         }
         Ok::<_, Error>(())
@@ -147,7 +147,7 @@ fn restore(
 /// Returns the non-internal keys that have a value and begin with `prefix`, by database. The input is sorted by key.
 fn key_names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8>>> {
     let mut names = BTreeMap::<_, Vec<Vec<u8>>>::new();
-    for cell in cells.iter().filter(|it| !it.is_deletion()).map(|BackedUp(kept)| &kept.cell) {
+    for cell in cells.iter().filter(|it| !it.is_deletion()).map(|BackedUp(stored)| &stored.cell) {
         let (database, name) = Database::split(&cell.key);
         // A `Deadline` cell holds only the key's TTL, so it does not show that the key has a value.
         let is_value = !cell.key.is_internal() && Role::of(&cell.field) != Role::Deadline;
@@ -178,8 +178,10 @@ struct Piece {
 impl Piece {
     fn new(cells: &[BackedUp], now: WallTime) -> Self {
         let mut store = Store::new(fastrand::u64(..));
-        for BackedUp(kept) in cells.iter().filter(|BackedUp(kept)| !kept.cell.key.is_internal()) {
-            store.merge(kept.stamp, kept.seq, kept.cell.clone());
+        for BackedUp(stored) in
+            cells.iter().filter(|BackedUp(stored)| !stored.cell.key.is_internal())
+        {
+            store.merge(stored.stamp, stored.seq, stored.cell.clone());
         }
         Self { store, database: Database::DEFAULT, now }
     }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use redis::{Cmd, ConnectionAddr, FromRedisValue, IntoConnectionInfo, Value, cmd};
 use rustls::ClientConfig;
 
-use super::DATABASE_MAX;
-use super::partial::UNFINISHED;
+use super::DATABASE_INDEX_MAX;
+use super::partial::UNFINISHED_KEY;
 use crate::cli::Exit;
 pub(super) use crate::cli::resp::command;
 use crate::cli::resp::{REPLY_TIMEOUT, Transport, tls};
@@ -58,7 +58,7 @@ pub(super) enum Error {
     #[error(
         "cannot keep the list of keys in a temporary file ({0}): set TMPDIR to another directory"
     )]
-    KeyList(String),
+    KeyListFile(String),
     /// The backup cannot be read.
     #[error("{0}")]
     Backup(String),
@@ -66,16 +66,16 @@ pub(super) enum Error {
     #[error("{0}")]
     Unsupported(String),
     #[error("the list changed while it was copied: stop its writers")]
-    ListChanged,
+    SourceListChanged,
     #[error(
         "the target has {held} of its {length} elements: the target evicted it, or the source changed it"
     )]
     Incomplete { held: usize, length: usize },
     #[error("a client wrote it, or the target evicted it, before it was complete")]
-    Changed,
+    TargetChanged,
     #[error(
         "an earlier run left it partial, and it now differs from the source: delete it, pass --existing replace, \
-         or keep it with `HDEL {UNFINISHED} KEY`"
+         or keep it with `HDEL {UNFINISHED_KEY} KEY`"
     )]
     Diverged,
     #[error("the target evicted it, or a client deleted it: raise --max-memory on every node")]
@@ -234,7 +234,7 @@ pub(super) trait CommandExecutor {
 impl dyn CommandExecutor + '_ {
     /// Runs commands that must all succeed.
     pub(super) fn execute(&mut self, commands: &[Cmd]) -> Result<(), Error> {
-        self.pipeline(commands)?.check(commands.len())
+        self.pipeline(commands)?.check_next(commands.len())
     }
 
     pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Error> {
@@ -288,8 +288,8 @@ impl Connection {
         let set_library_name = command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY));
         let mut replies =
             // Try a `WATCH`: the key does not matter, only whether the command is refused.
-            self.pipeline(&[set_library_name, command("WATCH", UNFINISHED), cmd("UNWATCH")])?;
-        let refusal = replies.check(2).err();
+            self.pipeline(&[set_library_name, command("WATCH", UNFINISHED_KEY), cmd("UNWATCH")])?;
+        let refusal = replies.check_next(2).err();
         Ok(
             !matches!(refusal, Some(Error::Refused { reply, .. }) if reply.starts_with("NEEDSSTRONG")),
         )
@@ -309,9 +309,11 @@ impl Connection {
     pub(super) fn database_sizes(&mut self) -> Result<Vec<u64>, Error> {
         let size_commands = |database| [command("SELECT", database), cmd("DBSIZE")];
         let mut replies =
-            self.pipeline(&(0..=DATABASE_MAX).flat_map(size_commands).collect::<Vec<_>>())?;
+            self.pipeline(&(0..=DATABASE_INDEX_MAX).flat_map(size_commands).collect::<Vec<_>>())?;
         // Each database has two replies: the OK of `SELECT`, and its size.
-        (0..=DATABASE_MAX).map(|_| replies.check(1).and_then(|()| replies.take())).collect()
+        (0..=DATABASE_INDEX_MAX)
+            .map(|_| replies.check_next(1).and_then(|()| replies.take()))
+            .collect()
     }
 
     /// Returns the reply to `CLUSTER SLOTS`: for each shard its first and last slot, and then its replicas. It is empty
@@ -368,20 +370,20 @@ impl Replies {
     /// Consumes the replies from `MULTI` to `EXEC`, with `count` commands between them. Returns the commands' own
     /// replies; `None` if a watched key has changed.
     pub(super) fn take_transaction(&mut self, count: usize) -> Result<Option<Vec<Value>>, Error> {
-        let queued = self.check(1 + count);
+        let queue_result = self.check_next(1 + count);
         match self.values.next() {
             Some(Value::Array(results)) => Ok(Some(results)),
             // `EXEC` has replied nil, for a changed key, or an error. Prefer an error from queuing, which names the
             // cause.
             other => {
-                let executed = Self::new(self.side, other.into_iter().collect()).check(1);
-                queued.and(executed).map(|()| None)
+                let exec_result = Self::new(self.side, other.into_iter().collect()).check_next(1);
+                queue_result.and(exec_result).map(|()| None)
             }
         }
     }
 
     /// Consumes `count` replies and returns the first error among them.
-    pub(super) fn check(&mut self, count: usize) -> Result<(), Error> {
+    pub(super) fn check_next(&mut self, count: usize) -> Result<(), Error> {
         let mut outcome = Ok(());
         for _ in 0..count {
             outcome = outcome.and(self.take::<Value>().map(drop));

@@ -29,7 +29,7 @@ use super::Existing;
 use super::connection::{CommandExecutor, Error, Replies, command};
 use super::expected_keys::ExpectedKeys;
 use super::key::{Key, Kind, PAGE_ELEMENTS_MAX, check_size};
-use super::partial::{self, Guard, PageWriter, UNFINISHED};
+use super::partial::{self, ChangeDetection, PageWriter, UNFINISHED_KEY};
 use super::stream;
 use super::summary::{Outcome, Summary};
 use super::transaction::{Transaction, WRITE_BYTES_MAX, Write, combine};
@@ -79,7 +79,7 @@ pub(super) struct Copier<'a> {
 struct Page {
     items: Vec<Vec<u8>>,
     /// How many of the hash fields in `items` have a TTL.
-    expiring_fields: u64,
+    expiring_field_count: u64,
 }
 
 /// Whether a paged copy continues the work of an earlier run.
@@ -92,8 +92,8 @@ enum Attempt {
 
 /// The result of a paged copy that did not fail.
 enum PagedOutcome {
-    /// The key was copied completely. `expiring_fields` counts the hash fields that lost a TTL.
-    Complete { ttl: Ttl, expiring_fields: u64 },
+    /// The key was copied completely. `expiring_field_count` counts the hash fields that lost a TTL.
+    Complete { ttl: Ttl, expiring_field_count: u64 },
     /// A client has written this key at the target, so the copy leaves it alone.
     Skipped,
     /// The key no longer exists at the source.
@@ -108,28 +108,28 @@ impl Copier<'_> {
         self.source.execute(&[command("SELECT", self.database)])?;
         self.target.execute(&[command("SELECT", self.database)])?;
         partial::discard_drafts(self.target)?;
-        let (mut cursor, mut scanned) = (0_u64, 0);
+        let (mut cursor, mut scanned_count) = (0_u64, 0);
         loop {
             let scan = command("SCAN", (cursor, "COUNT", SCAN_KEYS));
             let (next, names): (u64, Vec<Vec<u8>>) = self.source.query(&scan)?;
-            scanned += names.len() as u64;
-            self.copy_named(names)?;
+            scanned_count += names.len() as u64;
+            self.copy_by_name(names)?;
             cursor = next;
             if cursor == 0 {
-                return Ok(scanned);
+                return Ok(scanned_count);
             }
         }
     }
 
     /// Copies keys of the database that both sides have selected.
-    pub(super) fn copy_named(&mut self, mut names: Vec<Vec<u8>>) -> Result<(), Error> {
+    pub(super) fn copy_by_name(&mut self, mut names: Vec<Vec<u8>>) -> Result<(), Error> {
         // A scan can return a key twice.
         names.sort_unstable();
         names.dedup();
         // Resume the unfinished keys first. They exist at the target, so `--existing skip` would pass over them.
         let marked_keys = partial::marked_keys(self.target)?;
         let unfinished = names.extract_if(.., |name| marked_keys.contains(name)).collect();
-        for key in self.inspect(unfinished)? {
+        for key in self.read_types_and_sizes(unfinished)? {
             if key.kind == Kind::String {
                 // The source's key has become a string since, and strings are never paged. Treat it like any other key.
                 partial::unmark(self.target, &key.name)?;
@@ -139,14 +139,14 @@ impl Copier<'_> {
             }
         }
         let names = self.names_to_copy(names)?;
-        let keys = self.inspect(names)?;
+        let keys = self.read_types_and_sizes(names)?;
         self.copy_keys(&keys)
     }
 
-    /// Records what [`Self::copy_named`] would do, and writes nothing.
+    /// Records what [`Self::copy_by_name`] would do, and writes nothing.
     pub(super) fn dry_run(&mut self, names: Vec<Vec<u8>>) -> Result<(), Error> {
         let names = self.names_to_copy(names)?;
-        let keys = self.inspect(names)?;
+        let keys = self.read_types_and_sizes(names)?;
         let checks: Vec<_> = keys.iter().map(|key| command("EXISTS", &key.name)).collect();
         let mut replies = self.target.pipeline(&checks)?;
         for key in keys {
@@ -167,7 +167,7 @@ impl Copier<'_> {
         names.retain(|name| {
             let reason = match name {
                 _ if name.len() > KEY_BYTES_MAX => "the key is longer than 64 KiB",
-                _ if name == UNFINISHED.as_bytes() => "the import reserves this name",
+                _ if name == UNFINISHED_KEY.as_bytes() => "the import reserves this name",
                 _ => return true,
             };
             self.summary.record(name, Err(Error::Unsupported(reason.to_owned())));
@@ -200,10 +200,10 @@ impl Copier<'_> {
     }
 
     /// Asks the source for each key's type and size. A key that is gone or cannot be copied is recorded and left out.
-    fn inspect(&mut self, names: Vec<Vec<u8>>) -> Result<Vec<Key>, Error> {
+    fn read_types_and_sizes(&mut self, names: Vec<Vec<u8>>) -> Result<Vec<Key>, Error> {
         let queries: Vec<_> = names.iter().map(|name| command("TYPE", name)).collect();
         let mut replies = self.source.pipeline(&queries)?;
-        let (mut typed, mut queries) = (Vec::new(), Vec::new());
+        let (mut typed_names, mut queries) = (Vec::new(), Vec::new());
         for name in names {
             match replies.take::<String>().and_then(|kind| Kind::parse(&kind)) {
                 Ok(Some(kind)) => {
@@ -212,14 +212,14 @@ impl Copier<'_> {
                         let usage = ("USAGE", &name, "SAMPLES", PAGE_ELEMENTS_MAX);
                         queries.push(command("MEMORY", usage));
                     }
-                    typed.push((name, kind));
+                    typed_names.push((name, kind));
                 }
                 other => self.summary.record(&name, other.map(|_| Outcome::Vanished)),
             }
         }
         let mut replies = self.source.pipeline(&queries)?;
         let mut keys = Vec::new();
-        for (name, kind) in typed {
+        for (name, kind) in typed_names {
             let length = replies.take();
             // The source may refuse `MEMORY USAGE`. `Key::new` then estimates the size.
             let memory = (kind != Kind::String).then(|| replies.take().ok()).flatten();
@@ -249,7 +249,7 @@ impl Copier<'_> {
             (Vec::new(), Vec::new(), Vec::new(), 0);
         for key in keys {
             if self.backup_time.is_some() && key.kind != Kind::String {
-                bytes += self.add_transaction(key, &mut transactions)?;
+                bytes += self.prepare_transaction(key, &mut transactions)?;
             } else if let Some(read) = key.read_whole_command() {
                 whole_keys.push(key);
                 reads.extend([read, command("PTTL", &key.name)]);
@@ -271,7 +271,7 @@ impl Copier<'_> {
     }
 
     /// Whether a write must fail if its key exists.
-    fn is_conditional(&self) -> bool {
+    fn uses_conditional_writes(&self) -> bool {
         self.existing == Existing::Skip && self.accepts_conditional_writes
     }
 
@@ -293,7 +293,7 @@ impl Copier<'_> {
         match (self.transact(group), group) {
             (Ok(Some(mut replies)), _) => {
                 for write in group {
-                    let written = replies.check(write.commands.len());
+                    let written = replies.check_next(write.commands.len());
                     // A Redis transaction continues after a failed command, and so leaves a part of the key. Remove
                     // that part, or the next run would find that the key exists and skip it. The exception is
                     // `WRONGTYPE`: a client has created the key with another type, and that key stays.
@@ -318,11 +318,11 @@ impl Copier<'_> {
     /// Runs the writes in one transaction. Returns `None`, and writes nothing, if a client has created one of the keys
     /// and `--existing skip` protects it.
     fn transact(&mut self, group: &[Write<'_>]) -> Result<Option<Replies>, Error> {
-        if self.is_conditional() {
+        if self.uses_conditional_writes() {
             let names: Vec<_> = group.iter().map(|write| &write.key.name).collect();
             let checks = [command("WATCH", &names), command("EXISTS", &names)];
             let mut replies = self.target.pipeline(&checks)?;
-            let existing_count = replies.check(1).and_then(|()| replies.take::<usize>());
+            let existing_count = replies.check_next(1).and_then(|()| replies.take::<usize>());
             if !matches!(existing_count, Ok(0)) {
                 self.target.execute(&[cmd("UNWATCH")])?;
                 return existing_count.map(|_| None);
@@ -339,7 +339,7 @@ impl Copier<'_> {
         written: Result<bool, Error>,
     ) -> Result<(), Error> {
         if matches!(written, Ok(true)) {
-            self.summary.record_dropped_field_ttls(write.expiring_fields);
+            self.summary.record_dropped_field_ttls(write.expiring_field_count);
             return self.record_present(&write.key.name, Outcome::Copied, write.ttl);
         }
         self.summary.record(&write.key.name, written.map(|_| Outcome::Skipped));
@@ -348,7 +348,7 @@ impl Copier<'_> {
 
     /// For a backup's collection: adds the commands that write it in one transaction to `writes`, and returns their
     /// size. A key that is too large for that is copied in pages right away.
-    fn add_transaction<'k>(
+    fn prepare_transaction<'k>(
         &mut self,
         key: &'k Key,
         writes: &mut Vec<Write<'k>>,
@@ -368,12 +368,12 @@ impl Copier<'_> {
         match written {
             Ok(Some(_)) if transaction.is_too_large() => {
                 let uses_draft = self.is_strong && bytes <= WRITE_BYTES_MAX;
-                let draft = uses_draft.then(|| key.with_draft_name(UNFINISHED));
+                let draft = uses_draft.then(|| key.with_draft_name(UNFINISHED_KEY));
                 self.copy_paged(draft.as_ref().unwrap_or(key), Attempt::First)?;
             }
             Ok(Some(ttl)) => {
                 let commands = transaction.finish();
-                writes.push(Write { key, commands, ttl, expiring_fields: 0 });
+                writes.push(Write { key, commands, ttl, expiring_field_count: 0 });
             }
             other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
         }
@@ -399,13 +399,13 @@ impl Copier<'_> {
         for (key, items, ttl) in values {
             let page = self.take_field_ttls(key, items, &mut replies);
             let prepared = page.and_then(|page| {
-                Ok((self.whole_value_commands(key, &page.items, ttl)?, page.expiring_fields))
+                Ok((self.whole_value_commands(key, &page.items, ttl)?, page.expiring_field_count))
             });
             match prepared {
-                Ok((Some(commands), expiring_fields)) => {
+                Ok((Some(commands), expiring_field_count)) => {
                     let writes =
                         if key.kind == Kind::String { &mut strings } else { &mut collections };
-                    writes.push(Write { key, commands, ttl, expiring_fields });
+                    writes.push(Write { key, commands, ttl, expiring_field_count });
                 }
                 other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
             }
@@ -431,7 +431,8 @@ impl Copier<'_> {
             return Ok(None);
         };
         if key.kind == Kind::String {
-            let options = (self.is_conditional().then_some("NX"), expiry.map(Expiry::option));
+            let options =
+                (self.uses_conditional_writes().then_some("NX"), expiry.map(Expiry::option));
             return Ok(Some(vec![command("SET", (&key.name, items, options))]));
         }
         let mut commands = Vec::from_iter(self.delete_if_replacing(key));
@@ -460,11 +461,11 @@ impl Copier<'_> {
         replies: &mut Replies,
     ) -> Result<Page, Error> {
         if !self.may_have_field_ttls(key, &items) {
-            return Ok(Page { items, expiring_fields: 0 });
+            return Ok(Page { items, expiring_field_count: 0 });
         }
         let ttls: Vec<i64> = replies.take()?;
-        let expiring_fields = ttls.iter().filter(|ttl| **ttl >= 0).count() as u64;
-        if expiring_fields > 0 && self.field_ttls == FieldTtls::Refuse {
+        let expiring_field_count = ttls.iter().filter(|ttl| **ttl >= 0).count() as u64;
+        if expiring_field_count > 0 && self.field_ttls == FieldTtls::Refuse {
             return Err(Error::Unsupported(
                 "hash fields cannot have TTLs: pass --without field-ttls to keep them for ever"
                     .to_owned(),
@@ -473,37 +474,41 @@ impl Copier<'_> {
         // `items` alternates fields and values, so each TTL applies to two items.
         let live = items.into_iter().zip(ttls.iter().flat_map(|ttl| [*ttl != NO_SUCH_KEY; 2]));
         let items = live.filter_map(|(item, is_live)| is_live.then_some(item)).collect();
-        Ok(Page { items, expiring_fields })
+        Ok(Page { items, expiring_field_count })
     }
 
-    /// Chooses the `Guard`: how a paged copy detects that a client has written to the key. It needs none with
+    /// Chooses the `ChangeDetection`: how a paged copy detects that a client has written to the key. It needs none with
     /// `--existing replace`, which may overwrite such a write, nor for a draft, whose name no client uses.
-    fn guard_for(&self, key: &Key) -> Guard {
+    fn detection_for(&self, key: &Key) -> ChangeDetection {
         match self.existing {
-            Existing::Skip if !key.is_draft() && self.accepts_conditional_writes => Guard::Watch,
-            Existing::Skip if !key.is_draft() => Guard::Length,
-            _ => Guard::None,
+            Existing::Skip if !key.is_draft() && self.accepts_conditional_writes => {
+                ChangeDetection::Watch
+            }
+            Existing::Skip if !key.is_draft() => ChangeDetection::Length,
+            _ => ChangeDetection::None,
         }
     }
 
     /// Removes the partial key that a failed transaction has left. If a client has written to the key since, removing
     /// it would lose that write. The key then stays, and is marked as unfinished.
     fn roll_back(&mut self, key: &Key) -> Result<(), Error> {
-        let (name, guard) = (&key.name, self.guard_for(key));
-        self.target.execute((guard == Guard::Watch).then(|| command("WATCH", name)).as_slice())?;
+        let (name, detection) = (&key.name, self.detection_for(key));
+        self.target.execute(
+            (detection == ChangeDetection::Watch).then(|| command("WATCH", name)).as_slice(),
+        )?;
         let rolled_back =
             self.target.query(&key.kind.length_command(name)).and_then(|target_length| {
-                if guard == Guard::None
+                if detection == ChangeDetection::None
                     || partial::is_subset(key, target_length, self.source, self.target)?
                 {
-                    PageWriter::new(&mut *self.target, key, guard, target_length).roll_back()
+                    PageWriter::new(&mut *self.target, key, detection, target_length).roll_back()
                 } else {
-                    Err(Error::Changed)
+                    Err(Error::TargetChanged)
                 }
             });
         self.target.execute(&[cmd("UNWATCH")])?;
         match rolled_back {
-            Err(error) if matches!(error, Error::Changed) || error.is_wrong_type() => {
+            Err(error) if matches!(error, Error::TargetChanged) || error.is_wrong_type() => {
                 partial::mark(self.target, name)
             }
             other => other,
@@ -512,9 +517,9 @@ impl Copier<'_> {
 
     /// Copies a key in pages and records the outcome.
     fn copy_paged(&mut self, key: &Key, attempt: Attempt) -> Result<(), Error> {
-        let (guard, is_marked) = (self.guard_for(key), attempt == Attempt::Resumed);
-        let outcome = match self.begin_paged(key, guard, is_marked) {
-            Ok(Some(target_length)) => self.finish_paged(key, guard, target_length)?,
+        let (detection, is_marked) = (self.detection_for(key), attempt == Attempt::Resumed);
+        let outcome = match self.begin_paged(key, detection, is_marked) {
+            Ok(Some(target_length)) => self.finish_paged(key, detection, target_length)?,
             // The marked key now has a client's data, so there is nothing left to resume.
             Ok(None) if is_marked => {
                 partial::unmark(self.target, &key.name).map(|()| Ok(PagedOutcome::Skipped))?
@@ -526,8 +531,8 @@ impl Copier<'_> {
         }
         self.target.execute(&[cmd("UNWATCH")])?;
         match outcome {
-            Ok(PagedOutcome::Complete { ttl, expiring_fields }) => {
-                self.summary.record_dropped_field_ttls(expiring_fields);
+            Ok(PagedOutcome::Complete { ttl, expiring_field_count }) => {
+                self.summary.record_dropped_field_ttls(expiring_field_count);
                 return self.record_present(&key.name, Outcome::Copied, ttl);
             }
             Ok(PagedOutcome::Skipped) => self.summary.record(&key.name, Ok(Outcome::Skipped)),
@@ -536,7 +541,7 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Prepares a paged copy: watches the target's key if `guard` asks for that, and marks it as unfinished.
+    /// Prepares a paged copy: watches the target's key if `detection` asks for that, and marks it as unfinished.
     /// `is_marked` says whether an earlier run has marked it.
     ///
     /// Returns how many of the source's elements the key already has. Returns `None`, and marks nothing, if a client
@@ -544,14 +549,14 @@ impl Copier<'_> {
     fn begin_paged(
         &mut self,
         key: &Key,
-        guard: Guard,
+        detection: ChangeDetection,
         is_marked: bool,
     ) -> Result<Option<usize>, Error> {
         let (name, mut target_length) = (key.target_name(), 0);
-        if guard == Guard::Watch {
+        if detection == ChangeDetection::Watch {
             self.target.execute(&[command("WATCH", name)])?;
         }
-        if guard != Guard::None
+        if detection != ChangeDetection::None
             && let Some(kind) = Kind::parse(&self.target.query::<String>(&command("TYPE", name))?)?
         {
             // The key exists. It can be our own partial copy only if it is marked and has the source's type.
@@ -578,12 +583,12 @@ impl Copier<'_> {
     fn finish_paged(
         &mut self,
         key: &Key,
-        guard: Guard,
+        detection: ChangeDetection,
         target_length: usize,
     ) -> Result<Result<PagedOutcome, Error>, Error> {
         let name = key.target_name();
-        let mut page_writer = PageWriter::new(&mut *self.target, key, guard, target_length);
-        // Write through `page_writer`, which fails with `Error::Changed` once a client has written to the key.
+        let mut page_writer = PageWriter::new(&mut *self.target, key, detection, target_length);
+        // Write through `page_writer`, which fails with `Error::TargetChanged` once a client has written to the key.
         let mut copier = Copier {
             source: &mut *self.source,
             target: &mut page_writer,
@@ -600,17 +605,17 @@ impl Copier<'_> {
         match rolled_back {
             // A client created the key before our first page. The key has none of our elements, so it counts as
             // skipped.
-            Err(Error::Changed)
+            Err(Error::TargetChanged)
                 if target_length == 0
                     && !page_writer.has_written()
-                    && matches!(outcome, Err(Error::Changed)) =>
+                    && matches!(outcome, Err(Error::TargetChanged)) =>
             {
                 outcome = Ok(PagedOutcome::Skipped);
             }
             // A client's write has stopped the rollback. If the key still exists, it is partial and stays marked.
-            Err(Error::Changed) => {
+            Err(Error::TargetChanged) => {
                 if self.target.query(&command("EXISTS", name))? {
-                    return Ok(outcome.and(Err(Error::Changed)));
+                    return Ok(outcome.and(Err(Error::TargetChanged)));
                 }
             }
             other => other?,
@@ -629,31 +634,32 @@ impl Copier<'_> {
         }
     }
 
-    /// Writes the elements and the TTL of a key that has `target_length` elements so far, and renames it if it is a
+    /// Writes the elements and the TTL of a key that has `expected_length` elements so far, and renames it if it is a
     /// draft.
     fn write_pages(&mut self, key: &Key, target_length: usize) -> Result<PagedOutcome, Error> {
-        let expiring_fields = self.write_elements(key, target_length)?;
+        let expiring_field_count = self.write_elements(key, target_length)?;
         // The target may have evicted the key between two pages. The later pages have then created it again, but
         // without the earlier elements. Compare the lengths to detect that.
-        let length = self.source.query(&key.kind.length_command(&key.name))?;
+        let source_length = self.source.query(&key.kind.length_command(&key.name))?;
         let target_length = self.target.query(&key.kind.length_command(key.target_name()))?;
-        if target_length < length {
-            return Err(Error::Incomplete { held: target_length, length });
+        if target_length < source_length {
+            return Err(Error::Incomplete { held: target_length, length: source_length });
         }
         let Some(ttl) = self.write_ttl(key)? else { return Ok(PagedOutcome::Gone) };
         Ok(if self.rename_draft(key)? {
-            PagedOutcome::Complete { ttl, expiring_fields }
+            PagedOutcome::Complete { ttl, expiring_field_count }
         } else {
             PagedOutcome::Skipped
         })
     }
 
-    /// Writes the source's elements to a key that has `target_length` of them. Returns the number of fields that had a TTL.
+    /// Writes the source's elements to a key that has `expected_length` of them. Returns the number of fields that had a TTL.
     fn write_elements(&mut self, key: &Key, target_length: usize) -> Result<u64, Error> {
         // A partial stream cannot be resumed, so start over. `DEL` is safe, because streams need strong mode, where the
         // target has seen every write.
-        let restart = (key.kind == Kind::Stream).then(|| command("DEL", key.target_name()));
-        self.target.execute(self.delete_if_replacing(key).or(restart).as_slice())?;
+        let delete_partial_stream =
+            (key.kind == Kind::Stream).then(|| command("DEL", key.target_name()));
+        self.target.execute(self.delete_if_replacing(key).or(delete_partial_stream).as_slice())?;
         match key.kind {
             Kind::Stream => stream::copy(key, self.source, self.target, self.summary).map(|()| 0),
             Kind::List => self.copy_list(key, target_length).map(|()| 0),
@@ -674,35 +680,40 @@ impl Copier<'_> {
 
     /// Copies a collection with the given scan command. Returns the number of hash fields that had a TTL.
     fn copy_scanned(&mut self, key: &Key, scan: &str) -> Result<u64, Error> {
-        let (mut cursor, mut expiring_fields) = (0_u64, 0);
+        let (mut cursor, mut expiring_field_count) = (0_u64, 0);
         loop {
-            let read = command(scan, (&key.name, cursor, "COUNT", key.page_elements()));
+            let read = command(scan, (&key.name, cursor, "COUNT", key.elements_per_page()));
             let (next, items): (u64, Vec<Vec<u8>>) = self.source.query(&read)?;
             let query = self.field_ttls_query(key, &items);
             let mut replies = self.source.pipeline(query.as_slice())?;
             let page = self.take_field_ttls(key, items, &mut replies)?;
             self.target.execute(&key.add_commands(&page.items)?)?;
             self.summary.tick();
-            (cursor, expiring_fields) = (next, expiring_fields + page.expiring_fields);
+            (cursor, expiring_field_count) =
+                (next, expiring_field_count + page.expiring_field_count);
             if cursor == 0 {
-                return Ok(expiring_fields);
+                return Ok(expiring_field_count);
             }
         }
     }
 
-    /// Appends the source's elements from index `target_length` on.
+    /// Appends the source's elements from index `expected_length` on.
     fn copy_list(&mut self, key: &Key, target_length: usize) -> Result<(), Error> {
-        let page = key.page_elements();
-        for first in (target_length..key.length).step_by(page) {
-            let read = command("LRANGE", (&key.name, first, first + page - 1));
+        let page_length = key.elements_per_page();
+        for first in (target_length..key.length).step_by(page_length) {
+            let read = command("LRANGE", (&key.name, first, first + page_length - 1));
             let items: Vec<Vec<u8>> = self.source.query(&read)?;
             self.target.execute(&key.add_commands(&items)?)?;
             self.summary.tick();
         }
         // Fail if the length has changed: pushes and pops shift the indexes, so the pages may have missed or repeated
         // elements. A length of 0 means that the key is gone, which is no failure.
-        let length: usize = self.source.query(&key.kind.length_command(&key.name))?;
-        if length == key.length || length == 0 { Ok(()) } else { Err(Error::ListChanged) }
+        let source_length: usize = self.source.query(&key.kind.length_command(&key.name))?;
+        if source_length == key.length || source_length == 0 {
+            Ok(())
+        } else {
+            Err(Error::SourceListChanged)
+        }
     }
 }
 

@@ -34,8 +34,8 @@ const EXPIRY_TOLERANCE: Duration = Duration::from_secs(1);
 pub(super) struct ExpectedKeys {
     file: BufWriter<SpooledTempFile>,
     /// The number of entries.
-    length: usize,
-    started: Instant,
+    entry_count: usize,
+    started_at: Instant,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,14 +44,14 @@ struct Entry {
     #[serde(with = "serde_bytes")]
     name: Vec<u8>,
     outcome: Outcome,
-    /// The earliest time at which the key expires, relative to `started`.
+    /// The earliest time at which the key expires, relative to `started_at`.
     expiry: Option<Duration>,
 }
 
 impl ExpectedKeys {
     pub(super) fn new() -> Self {
         let file = BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX));
-        Self { file, length: 0, started: Instant::now() }
+        Self { file, entry_count: 0, started_at: Instant::now() }
     }
 
     /// Adds a key that the target holds until `expiry`.
@@ -62,9 +62,9 @@ impl ExpectedKeys {
         outcome: Outcome,
         expiry: Option<Instant>,
     ) -> Result<(), Error> {
-        let expiry = expiry.map(|deadline| deadline.saturating_duration_since(self.started));
+        let expiry = expiry.map(|deadline| deadline.saturating_duration_since(self.started_at));
         let entry = Entry { database, name: name.to_vec(), outcome, expiry };
-        self.length += 1;
+        self.entry_count += 1;
         self.file.write_all(&rmp_serde::to_vec(&entry).expect("plain data")).map_err(file_error)
     }
 
@@ -75,19 +75,19 @@ impl ExpectedKeys {
         summary: &mut Summary,
     ) -> Result<(), Error> {
         await_eviction(target)?;
-        summary.begin_verification(self.length);
+        summary.begin_verification(self.entry_count);
         let mut file = self.file.into_inner().map_err(io::Error::from).map_err(file_error)?;
         file.rewind().map_err(file_error)?;
         let mut file = BufReader::new(file);
-        for first in (0..self.length).step_by(BATCH_KEYS) {
+        for first in (0..self.entry_count).step_by(BATCH_KEYS) {
             let batch =
-                (first..self.length).take(BATCH_KEYS).map(|_| rmp_serde::from_read(&mut file));
+                (first..self.entry_count).take(BATCH_KEYS).map(|_| rmp_serde::from_read(&mut file));
             let batch: Vec<Entry> = batch.collect::<Result<_, _>>().map_err(file_error)?;
             for entries in batch.chunk_by(|one, other| one.database == other.database) {
                 target.query::<()>(&command("SELECT", entries[0].database))?;
                 let checks: Vec<_> = entries.iter().map(|it| command("EXISTS", &it.name)).collect();
                 let mut replies = target.pipeline(&checks)?;
-                let expired_by = self.started.elapsed() + EXPIRY_TOLERANCE;
+                let expired_by = self.started_at.elapsed() + EXPIRY_TOLERANCE;
                 for entry in entries {
                     let found = replies.take().and_then(|exists: bool| {
                         let has_expired = entry.expiry.is_some_and(|expiry| expiry <= expired_by);
@@ -115,11 +115,11 @@ fn await_eviction(target: &mut Connection) -> Result<(), Error> {
 
     // Ignore errors here: if a shard is down, the check of its keys reports that.
     let mut count_keys = || target.database_sizes().map_or(0, |sizes| sizes.iter().sum::<u64>());
-    let mut keys = count_keys();
+    let mut key_count = count_keys();
     for _ in 0..QUIET_TRIES_MAX {
         thread::sleep(QUIET_TIME);
-        let before = std::mem::replace(&mut keys, count_keys());
-        if keys >= before {
+        let previous_count = std::mem::replace(&mut key_count, count_keys());
+        if key_count >= previous_count {
             break;
         }
     }
@@ -127,5 +127,5 @@ fn await_eviction(target: &mut Connection) -> Result<(), Error> {
 }
 
 fn file_error(cause: impl std::error::Error) -> Error {
-    Error::KeyList(cause.to_string())
+    Error::KeyListFile(cause.to_string())
 }

@@ -70,7 +70,7 @@ impl Kind {
 pub(super) struct Key {
     pub(super) name: Vec<u8>,
     /// The temporary name under which the key is built at the target, if any.
-    draft: Option<Vec<u8>>,
+    draft_name: Option<Vec<u8>>,
     pub(super) kind: Kind,
     /// Bytes of a string, elements of a collection.
     pub(super) length: usize,
@@ -79,34 +79,43 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// `memory` is the source's reply to `MEMORY USAGE`, if it gave one.
-    pub(super) fn new(name: Vec<u8>, kind: Kind, length: usize, memory: Option<usize>) -> Self {
+    /// `memory_usage` is the source's reply to `MEMORY USAGE`, if it gave one.
+    pub(super) fn new(
+        name: Vec<u8>,
+        kind: Kind,
+        length: usize,
+        memory_usage: Option<usize>,
+    ) -> Self {
         let bytes = match kind {
             Kind::String => length,
-            _ => memory.unwrap_or(length.saturating_mul(ELEMENT_BYTES_ASSUMED)),
+            _ => memory_usage.unwrap_or(length.saturating_mul(ELEMENT_BYTES_ASSUMED)),
         };
-        Self { name, draft: None, kind, length, bytes }
+        Self { name, draft_name: None, kind, length, bytes }
     }
 
     /// Returns this key as a *draft*, which is built under a temporary name and then renamed. The name begins with
     /// `prefix` and hashes to the same slot, so that the rename stays within one shard.
     pub(super) fn with_draft_name(&self, prefix: &str) -> Self {
-        let slot = slot_of(&self.name);
+        let hash_slot = slot_of(&self.name);
         let mut names = (0_u32..).map(|number| format!("{prefix}:{number}").into_bytes());
-        Self { name: self.name.clone(), draft: names.find(|it| slot_of(it) == slot), ..*self }
+        Self {
+            name: self.name.clone(),
+            draft_name: names.find(|it| slot_of(it) == hash_slot),
+            ..*self
+        }
     }
 
     pub(super) fn is_draft(&self) -> bool {
-        self.draft.is_some()
+        self.draft_name.is_some()
     }
 
     /// Returns the name to write to at the target: the temporary name if there is one.
     pub(super) fn target_name(&self) -> &[u8] {
-        self.draft.as_ref().unwrap_or(&self.name)
+        self.draft_name.as_ref().unwrap_or(&self.name)
     }
 
     /// How many elements to read at a time.
-    pub(super) fn page_elements(&self) -> usize {
+    pub(super) fn elements_per_page(&self) -> usize {
         let element_bytes = (self.bytes / self.length.max(1)).max(1);
         (PAGE_BYTES / element_bytes).clamp(1, PAGE_ELEMENTS_MAX)
     }

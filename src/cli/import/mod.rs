@@ -41,7 +41,7 @@ use crate::text;
 const SOURCE_PASSWORD_VARIABLE: &str = "QUORUMOR_SOURCE_PASSWORD";
 
 /// The highest database that a cluster has.
-const DATABASE_MAX: u32 = 15;
+const DATABASE_INDEX_MAX: u32 = 15;
 
 /// The arguments. They are not checked by clap, whose errors would repeat a URL's password.
 #[derive(Args)]
@@ -152,8 +152,8 @@ fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
     let source =
         Endpoint::new(Side::Source, &args.source, source_password, args.source_ca_file.as_deref())
             .map_err(usage)?;
-    if source.database.is_some_and(|database| database > DATABASE_MAX) {
-        return Err(usage(format!("only databases 0 to {DATABASE_MAX} can be imported")));
+    if source.database.is_some_and(|database| database > DATABASE_INDEX_MAX) {
+        return Err(usage(format!("only databases 0 to {DATABASE_INDEX_MAX} can be imported")));
     }
 
     let url = if args.target.contains("://") || args.target.contains('@') {
@@ -196,12 +196,13 @@ fn import(
     // Refuse to import a cluster into itself: replacing a large key begins with a `DEL`, which would delete the
     // source's key.
     let members = target.members()?;
-    if servers.iter().flat_map(|server| &server.members).any(|node| members.contains(node)) {
+    if servers.iter().flat_map(|server| &server.quorumor_members).any(|node| members.contains(node))
+    {
         return Err(Error::Usage("the source and the target are the same cluster".to_owned()));
     }
 
-    let keys = servers.iter().flat_map(|server| server.databases.values()).sum();
-    summary.begin(servers.iter().map(|server| server.endpoint.address()).collect(), keys);
+    let key_count = servers.iter().flat_map(|server| server.key_counts_by_database.values()).sum();
+    summary.begin(servers.iter().map(|server| server.endpoint.address()).collect(), key_count);
     gaps.into_iter().for_each(|gap| summary.record_gap(gap));
     if servers.iter().any(|server| server.has_functions)
         && !args.without.contains(&Feature::Functions)
@@ -224,9 +225,9 @@ fn import(
             FieldTtls::Refuse
         };
         let mut source = server.endpoint.open()?;
-        for (database, keys) in server.databases.clone() {
-            if database > DATABASE_MAX {
-                summary.fail_database(database, keys);
+        for (database, key_count) in server.key_counts_by_database.clone() {
+            if database > DATABASE_INDEX_MAX {
+                summary.fail_database(database, key_count);
                 continue;
             }
             let copier = Copier {

@@ -2,7 +2,7 @@
 //! incomplete.
 //!
 //! The import copies keys from a *source* server to a *target* server. While it writes a large key, the key is
-//! *marked*: the hash `UNFINISHED` at the target lists it, so that a later run can complete it.
+//! *marked*: the hash `UNFINISHED_KEY` at the target lists it, so that a later run can complete it.
 //!
 //! Clients can write to a marked key at any time, and with `--existing skip` the import must keep their writes. A later
 //! run therefore resumes a key only if all its elements are also in the source's key (`is_subset`). And `PageWriter`
@@ -15,30 +15,31 @@ use super::key::{Key, Kind, PAGE_BYTES};
 use super::stream;
 
 /// The target key whose fields are the names of the partly written keys of its database.
-pub(super) const UNFINISHED: &str = "quorumor:import:unfinished";
+pub(super) const UNFINISHED_KEY: &str = "quorumor:import:unfinished";
 
 /// The names of the partly written keys.
 pub(super) fn marked_keys(target: &mut dyn CommandExecutor) -> Result<Vec<Vec<u8>>, Error> {
-    target.query(&command("HKEYS", UNFINISHED))
+    target.query(&command("HKEYS", UNFINISHED_KEY))
 }
 
 pub(super) fn mark(target: &mut dyn CommandExecutor, name: &[u8]) -> Result<(), Error> {
-    target.execute(&[command("HSET", (UNFINISHED, name, ""))])
+    target.execute(&[command("HSET", (UNFINISHED_KEY, name, ""))])
 }
 
 pub(super) fn unmark(target: &mut dyn CommandExecutor, name: &[u8]) -> Result<(), Error> {
-    target.execute(&[command("HDEL", (UNFINISHED, name))])
+    target.execute(&[command("HDEL", (UNFINISHED_KEY, name))])
 }
 
 /// Deletes the *drafts* that an interrupted run has left in the selected database. A draft is a key that is built under
-/// a temporary name, which begins with `UNFINISHED`. Drafts are marked like other incomplete keys.
+/// a temporary name, which begins with `UNFINISHED_KEY`. Drafts are marked like other incomplete keys.
 pub(super) fn discard_drafts(target: &mut dyn CommandExecutor) -> Result<(), Error> {
-    // Up to 0.6.0, `UNFINISHED` was a string with one name. Convert such a string into the hash.
-    if let Ok(Some(name)) = target.query::<Option<Vec<u8>>>(&command("GET", UNFINISHED)) {
-        let convert = [command("DEL", UNFINISHED), command("HSET", (UNFINISHED, name, ""))];
+    // Up to 0.6.0, `UNFINISHED_KEY` was a string with one name. Convert such a string into the hash.
+    if let Ok(Some(name)) = target.query::<Option<Vec<u8>>>(&command("GET", UNFINISHED_KEY)) {
+        let convert = [command("DEL", UNFINISHED_KEY), command("HSET", (UNFINISHED_KEY, name, ""))];
         target.transact(&convert)?;
     }
-    for draft in marked_keys(target)?.iter().filter(|it| it.starts_with(UNFINISHED.as_bytes())) {
+    for draft in marked_keys(target)?.iter().filter(|it| it.starts_with(UNFINISHED_KEY.as_bytes()))
+    {
         target.execute(&[command("DEL", draft)])?;
         unmark(target, draft)?;
     }
@@ -52,13 +53,14 @@ pub(super) fn is_subset(
     source: &mut dyn CommandExecutor,
     target: &mut dyn CommandExecutor,
 ) -> Result<bool, Error> {
-    let (name, page) = (&key.name, key.page_elements());
+    let (name, page_length) = (&key.name, key.elements_per_page());
     let (scan, lookup, items_per_element) = match key.kind {
         Kind::String => return Ok(false),
         Kind::Stream => return stream::is_subset(name, source, target),
         Kind::List => {
-            for first in (0..target_length).step_by(page) {
-                let read = command("LRANGE", (name, first, target_length.min(first + page) - 1));
+            for first in (0..target_length).step_by(page_length) {
+                let read =
+                    command("LRANGE", (name, first, target_length.min(first + page_length) - 1));
                 if source.query::<Vec<Vec<u8>>>(&read)? != target.query::<Vec<Vec<u8>>>(&read)? {
                     return Ok(false);
                 }
@@ -73,7 +75,7 @@ pub(super) fn is_subset(
     let mut cursor = 0_u64;
     loop {
         let (next, items): (u64, Vec<Vec<u8>>) =
-            target.query(&command(scan, (name, cursor, "COUNT", page)))?;
+            target.query(&command(scan, (name, cursor, "COUNT", page_length)))?;
         let elements = items.chunks_exact(items_per_element);
         let lookups: Vec<_> = elements.clone().map(|it| command(lookup, (name, &it[0]))).collect();
         let mut replies = source.pipeline(&lookups)?;
@@ -101,7 +103,7 @@ pub(super) fn is_subset(
 
 /// How the import detects that another client has written to a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Guard {
+pub(super) enum ChangeDetection {
     /// No detection is needed, because the import is to replace the key anyway, or builds it under a temporary name.
     None,
     /// By the key's length only, because the target refuses `WATCH`.
@@ -111,27 +113,27 @@ pub(super) enum Guard {
     Watch,
 }
 
-/// Wraps the target, and runs the commands for one key in transactions, each checked as `Guard` says. Once another
-/// client has written to the key, it runs no more and fails with [`Error::Changed`].
+/// Wraps the target, and runs the commands for one key in transactions, each checked as `ChangeDetection` says. Once another
+/// client has written to the key, it runs no more and fails with [`Error::TargetChanged`].
 pub(super) struct PageWriter<'a> {
     target: &'a mut dyn CommandExecutor,
     key: &'a Key,
-    guard: Guard,
+    detection: ChangeDetection,
     /// The key's length after the last transaction, or the error that forbids further transactions.
-    target_length: Result<usize, Error>,
+    expected_length: Result<usize, Error>,
     has_written: bool,
 }
 
 impl<'a> PageWriter<'a> {
-    /// Creates a writer for a key that has `target_length` elements. With [`Guard::Watch`], the caller must have watched the key
+    /// Creates a writer for a key that has `target_length` elements. With [`ChangeDetection::Watch`], the caller must have watched the key
     /// since before it counted them.
     pub(super) fn new(
         target: &'a mut dyn CommandExecutor,
         key: &'a Key,
-        guard: Guard,
+        detection: ChangeDetection,
         target_length: usize,
     ) -> Self {
-        Self { target, key, guard, target_length: Ok(target_length), has_written: false }
+        Self { target, key, detection, expected_length: Ok(target_length), has_written: false }
     }
 
     /// Whether a transaction has run.
@@ -141,29 +143,30 @@ impl<'a> PageWriter<'a> {
 
     /// Deletes the incomplete key.
     ///
-    /// Under [`Guard::Watch`], clients' writes must survive. In eventual mode a client may have added an element at
+    /// Under [`ChangeDetection::Watch`], clients' writes must survive. In eventual mode a client may have added an element at
     /// another node, which the target has not received yet, and a `DEL` could remove that too. So this removes only the
     /// elements that the target has, a page at a time.
     pub(super) fn roll_back(&mut self) -> Result<(), Error> {
-        let (name, kind, page) = (self.key.target_name(), self.key.kind, self.key.page_elements());
+        let (name, kind, page_length) =
+            (self.key.target_name(), self.key.kind, self.key.elements_per_page());
         let delete = |executor: &mut dyn CommandExecutor| executor.execute(&[command("DEL", name)]);
-        if self.guard != Guard::Watch {
+        if self.detection != ChangeDetection::Watch {
             return delete(self);
         }
         // A stream exists even without entries, so it always reaches the `DEL` below.
-        while self.target_length.clone()? > 0 || kind == Kind::Stream {
+        while self.expected_length.clone()? > 0 || kind == Kind::Stream {
             let remove = match kind {
                 Kind::String | Kind::Stream => return delete(self),
-                Kind::List => command("LTRIM", (name, page, -1)),
-                Kind::Set => command("SPOP", (name, page)),
-                Kind::SortedSet => command("ZREMRANGEBYRANK", (name, 0, page - 1)),
+                Kind::List => command("LTRIM", (name, page_length, -1)),
+                Kind::Set => command("SPOP", (name, page_length)),
+                Kind::SortedSet => command("ZREMRANGEBYRANK", (name, 0, page_length - 1)),
                 Kind::Hash => {
-                    let pick = command("HRANDFIELD", (name, page));
+                    let pick = command("HRANDFIELD", (name, page_length));
                     command("HDEL", (name, self.target.query::<Vec<Vec<u8>>>(&pick)?))
                 }
             };
             let results = self.transact(&[remove, kind.length_command(name)])?;
-            Replies::new(Side::Target, results).check(2)?;
+            Replies::new(Side::Target, results).check_next(2)?;
         }
         Ok(())
     }
@@ -172,7 +175,7 @@ impl<'a> PageWriter<'a> {
     /// reads its length. If that differs from the length that the commands have produced, another client has written to
     /// the key.
     fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
-        let mut target_length = self.target_length.clone()?;
+        let mut expected_length = self.expected_length.clone()?;
         let read_length = self.key.kind.length_command(self.key.target_name());
         // Find out which length the commands produce. Reading it inside the transaction, after the writes, would double
         // the transaction's cost. So that is done only for a stream. For other types, `length_after` derives it from
@@ -180,26 +183,27 @@ impl<'a> PageWriter<'a> {
         let recount = (self.key.kind == Kind::Stream).then(|| read_length.clone());
         let queued = [commands, recount.as_slice()].concat();
         let mut pipeline = [&[cmd("MULTI")], &queued[..], &[cmd("EXEC")]].concat();
-        let watch = (self.guard == Guard::Watch).then(|| command("WATCH", self.key.target_name()));
-        let watch_replies = usize::from(watch.is_some());
+        let watch = (self.detection == ChangeDetection::Watch)
+            .then(|| command("WATCH", self.key.target_name()));
+        let watch_reply_count = usize::from(watch.is_some());
         pipeline.extend(watch.into_iter().chain([read_length]));
 
         let mut replies = self.target.pipeline(&pipeline)?;
         let executed = replies.take_transaction(queued.len()).and_then(|results| {
-            let mut results = results.ok_or(Error::Changed)?;
+            let mut results = results.ok_or(Error::TargetChanged)?;
             self.has_written = true;
-            target_length = queued.iter().zip(&results).fold(target_length, length_after);
+            expected_length = queued.iter().zip(&results).fold(expected_length, length_after);
             results.truncate(commands.len());
             Ok(results)
         });
-        let reported_length = replies.check(watch_replies).and_then(|()| replies.take());
+        let reported_length = replies.check_next(watch_reply_count).and_then(|()| replies.take());
         // An unexpected length or type means that another client has changed the key, so the next transaction fails.
-        self.target_length = match (&executed, reported_length) {
-            _ if self.guard == Guard::None => Ok(target_length),
-            (Err(Error::Changed), _) => Err(Error::Changed),
-            (_, Ok(current_length)) if target_length == current_length => Ok(current_length),
+        self.expected_length = match (&executed, reported_length) {
+            _ if self.detection == ChangeDetection::None => Ok(expected_length),
+            (Err(Error::TargetChanged), _) => Err(Error::TargetChanged),
+            (_, Ok(current_length)) if expected_length == current_length => Ok(current_length),
             (_, Err(error)) if !error.is_wrong_type() => Err(error),
-            _ => Err(Error::Changed),
+            _ => Err(Error::TargetChanged),
         };
         executed
     }

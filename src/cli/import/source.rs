@@ -27,9 +27,9 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Finds the servers behind the `named` endpoint. An unreachable master of a Redis Cluster is a gap, not an error.
-    pub(super) fn find(named: &Endpoint, sentinel: &SentinelOptions) -> Result<Self, Error> {
-        let (endpoint, mut connection) = follow_sentinel(named, sentinel)?;
+    /// Finds the servers behind the `given` endpoint. An unreachable master of a Redis Cluster is a gap, not an error.
+    pub(super) fn find(given: &Endpoint, sentinel: &SentinelOptions) -> Result<Self, Error> {
+        let (endpoint, mut connection) = follow_sentinel(given, sentinel)?;
         let info = connection.info()?;
         if info.field("cluster_enabled") != Some("1") || is_quorumor(&info) {
             return Ok(Self { servers: vec![Server::inspect(endpoint, None)?], gaps: Vec::new() });
@@ -43,10 +43,12 @@ impl Source {
                 "any keys in {slots} without a master: see `redis-cli --cluster check`"
             ));
         }
-        for ((host, port), slots) in masters {
-            match Server::inspect(endpoint.with_address(&host, port), Some(slots)) {
+        for ((host, port), slot_count) in masters {
+            match Server::inspect(endpoint.with_address(&host, port), Some(slot_count)) {
                 Ok(server) => servers.push(server),
-                Err(error) => gaps.push(format!("the keys in {}: {error}", counted(slots, "slot"))),
+                Err(error) => {
+                    gaps.push(format!("the keys in {}: {error}", counted(slot_count, "slot")))
+                }
             }
         }
         Ok(Self { servers, gaps })
@@ -57,9 +59,9 @@ impl Source {
 pub(super) struct Server {
     pub(super) endpoint: Endpoint,
     /// The databases to copy, and how many keys each has.
-    pub(super) databases: BTreeMap<u32, u64>,
+    pub(super) key_counts_by_database: BTreeMap<u32, u64>,
     /// The nodes of its cluster, if it is a Quorumor node.
-    pub(super) members: Vec<String>,
+    pub(super) quorumor_members: Vec<String>,
     pub(super) has_functions: bool,
     /// Whether hash fields can have TTLs, as in Redis 7.4 and later.
     pub(super) has_field_ttls: bool,
@@ -69,8 +71,8 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Reads a server's key counts and features. `slots` is its number of slots, if it is a master of a Redis Cluster.
-    fn inspect(endpoint: Endpoint, slots: Option<u64>) -> Result<Self, Error> {
+    /// Reads a server's key counts and features. `assigned_slot_count` is its number of slots, if it is a master of a Redis Cluster.
+    fn inspect(endpoint: Endpoint, assigned_slot_count: Option<u64>) -> Result<Self, Error> {
         let mut connection = endpoint.open()?;
         let info = connection.info()?;
         if info.field("loading") == Some("1") {
@@ -79,37 +81,44 @@ impl Server {
         if info.field("master_link_status").is_some_and(|status| status != "up") {
             return Err(Error::SourceIsStale);
         }
-        let (mut databases, members) = if is_quorumor(&info) {
+        let (mut key_counts_by_database, quorumor_members) = if is_quorumor(&info) {
             // Ask for each database's size, because a partitioned node's `INFO` counts only its own replicas.
             ((0..).zip(connection.database_sizes()?).collect(), connection.members()?)
         } else {
             (key_counts(&info), Vec::new())
         };
-        databases.retain(|database, keys| {
+        key_counts_by_database.retain(|database, keys| {
             *keys > 0 && endpoint.database.is_none_or(|only| only == *database)
         });
         // Always scan the selected or default database, because a proxy's `INFO` may list none.
-        databases.entry(endpoint.database.unwrap_or(0)).or_default();
+        key_counts_by_database.entry(endpoint.database.unwrap_or(0)).or_default();
         // Send `HPTTL` without arguments: any error but "unknown command" shows that the server has it.
         let has_field_ttls = match connection.query::<Value>(&cmd("HPTTL")) {
             Err(error @ Error::Refused { .. }) => !error.is_unknown_command(),
             other => other.map(|_| true)?,
         };
         let has_functions = info.field("number_of_functions").is_some_and(|count| count != "0");
-        let slots = match slots {
+        let slots = match assigned_slot_count {
             Some(slots) => Some((slots, SlotOwnership::read(&mut connection)?)),
             None => None,
         };
-        Ok(Self { endpoint, databases, members, has_functions, has_field_ttls, slots })
+        Ok(Self {
+            endpoint,
+            key_counts_by_database,
+            quorumor_members,
+            has_functions,
+            has_field_ttls,
+            slots,
+        })
     }
 
     /// Records how many keys the scan of a database returned. `find_gaps` reports any keys beyond that number.
-    pub(super) fn record_scan(&mut self, database: u32, scanned: u64) {
-        let keys = self.databases.entry(database).or_default();
+    pub(super) fn record_scan(&mut self, database: u32, scanned_count: u64) {
+        let key_count = self.key_counts_by_database.entry(database).or_default();
         // Redis counts expired keys that it has not deleted yet, which no scan returns. So keep its own count if that
         // is higher, or those keys would later look new.
-        let is_redis = self.members.is_empty();
-        *keys = if is_redis { scanned.max(*keys) } else { scanned };
+        let is_redis = self.quorumor_members.is_empty();
+        *key_count = if is_redis { scanned_count.max(*key_count) } else { scanned_count };
     }
 
     /// Describes the keys that the scans may have missed. Call it after the last server is copied.
@@ -118,21 +127,23 @@ impl Server {
             Self::inspect(self.endpoint.clone(), self.slots.as_ref().map(|(slots, _)| *slots))?;
         let (address, mut gaps) = (self.endpoint.address(), Vec::new());
         // A migration is open, or the master disagrees with the cluster about its slots.
-        let is_unsettled =
-            |(slots, ownership): &(u64, SlotOwnership)| ownership.settled_slots() != Some(*slots);
-        if current.slots != self.slots || current.slots.as_ref().is_some_and(is_unsettled) {
+        let is_resharding = |(slots, ownership): &(u64, SlotOwnership)| {
+            ownership.stable_slot_count() != Some(*slots)
+        };
+        if current.slots != self.slots || current.slots.as_ref().is_some_and(is_resharding) {
             gaps.push(format!(
                 "any keys that moved to or from {address}: wait until resharding or failover \
                  has ended, and run the import again"
             ));
         }
-        for (database, keys) in current.databases {
-            let gained = keys.saturating_sub(self.databases.get(&database).copied().unwrap_or(0));
-            if gained > 0 {
+        for (database, keys) in current.key_counts_by_database {
+            let new_key_count = keys
+                .saturating_sub(self.key_counts_by_database.get(&database).copied().unwrap_or(0));
+            if new_key_count > 0 {
                 gaps.push(format!(
                     "at least {} that appeared in database {database} of {address}: stop its \
                      writers, and run the import again with --existing replace",
-                    counted(gained, "key")
+                    counted(new_key_count, "key")
                 ));
             }
         }
@@ -163,7 +174,7 @@ impl SlotOwnership {
     }
 
     /// Returns the number of slots, or `None` during a migration, which appears as `[SLOT->-NODE]` or `[SLOT-<-NODE]`.
-    fn settled_slots(&self) -> Option<u64> {
+    fn stable_slot_count(&self) -> Option<u64> {
         let length = |range: &String| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             Some(slots_between(first.parse().ok()?, last.parse().ok()?))
@@ -174,26 +185,26 @@ impl SlotOwnership {
 
 /// Connects to the named server or, if that is a Sentinel, to its master.
 fn follow_sentinel(
-    named: &Endpoint,
+    given: &Endpoint,
     options: &SentinelOptions,
 ) -> Result<(Endpoint, Connection), Error> {
     let opened = match &options.password {
         // Try with the URL's user first, and then as the default user, because that user may exist only at the master.
         Some(password) => {
-            let open = |keeps_user| named.with_password(Some(password.clone()), keeps_user).open();
+            let open = |keeps_user| given.with_password(Some(password.clone()), keeps_user).open();
             open(true).or_else(|error| match error {
                 Error::Denied { .. } => open(false),
                 _ => Err(error),
             })
         }
-        None => named.open(),
+        None => given.open(),
     };
     let mut connection = match opened {
         // A Sentinel often has no password although its master has one. So retry without credentials, and accept that
         // connection only if it leads to a Sentinel.
         Err(denied @ Error::Denied { .. }) => {
             let mut anonymous =
-                named.with_password(None, false).open().map_err(|_| denied.clone())?;
+                given.with_password(None, false).open().map_err(|_| denied.clone())?;
             if !anonymous.info().is_ok_and(|info| is_sentinel(&info)) {
                 return Err(denied);
             }
@@ -205,7 +216,7 @@ fn follow_sentinel(
         return if options.master.is_some() || options.password.is_some() {
             Err(Error::Usage("the source is not a Sentinel: remove the --sentinel flags".into()))
         } else {
-            Ok((named.clone(), connection))
+            Ok((given.clone(), connection))
         };
     }
     let masters: Vec<HashMap<String, String>> =
@@ -222,7 +233,7 @@ fn follow_sentinel(
     };
     let (host, port): (String, u16) =
         connection.query(&command("SENTINEL", ("GET-MASTER-ADDR-BY-NAME", name)))?;
-    let master = named.with_address(&host, port);
+    let master = given.with_address(&host, port);
     master.open().map(|connection| (master, connection))
 }
 

@@ -23,14 +23,14 @@ const PLACEHOLDER: [&str; 2] = ["deleted", ""];
 type Info = HashMap<String, Value>;
 
 /// A pending entry's id, consumer, idle time and number of deliveries.
-type Pending = (String, Vec<u8>, u64, u64);
+type PendingEntry = (String, Vec<u8>, u64, u64);
 
 /// What [`copy_entries`] wrote to the target.
 struct CopiedEntries {
     /// The number of messages, without placeholders.
-    length: usize,
+    message_count: usize,
     /// The id of the first message.
-    first: Option<(u64, u64)>,
+    first_id: Option<(u64, u64)>,
     /// The ids of the placeholders. Those before the first message stand for trimmed messages, the others for deleted
     /// ones.
     placeholders: Vec<(u64, u64)>,
@@ -56,10 +56,12 @@ pub(super) fn copy(
     ])?;
     let entries = copy_entries(key, &groups, &last_id, source, target, summary)?;
     // Redis 6 has neither counter, so both options may be absent.
-    let added = field::<Option<u64>>(&info, "entries-added")?.map(|it| ("ENTRIESADDED", it));
-    let deleted =
+    let entries_added_option =
+        field::<Option<u64>>(&info, "entries-added")?.map(|it| ("ENTRIESADDED", it));
+    let max_deleted_option =
         field::<Option<String>>(&info, "max-deleted-entry-id")?.map(|it| ("MAXDELETEDID", it));
-    let set_counters = command("XSETID", (target_name, &last_id, added, deleted));
+    let set_counters =
+        command("XSETID", (target_name, &last_id, entries_added_option, max_deleted_option));
     target.execute(std::slice::from_ref(&set_counters))?;
 
     for group in &groups {
@@ -101,10 +103,10 @@ fn copy_entries(
     summary: &mut Summary,
 ) -> Result<CopiedEntries, Error> {
     let (name, target_name) = (&key.name, key.target_name());
-    let (mut start, mut length) = ("-".to_owned(), 0);
-    let (mut first, mut placeholders) = (None, Vec::new());
+    let (mut start, mut message_count) = ("-".to_owned(), 0);
+    let (mut first_id, mut placeholders) = (None, Vec::new());
     loop {
-        let read = command("XRANGE", (name, &start, last_id, "COUNT", key.page_elements()));
+        let read = command("XRANGE", (name, &start, last_id, "COUNT", key.elements_per_page()));
         // `page` sorts the writes by id, because `XADD` needs ascending ids and placeholders fall between the messages.
         let (mut page, mut end) = (BTreeMap::new(), last_id.to_owned());
         for entry in source.query::<Vec<Value>>(&read)? {
@@ -113,8 +115,8 @@ fn copy_entries(
             page.insert(parse_id(&id)?, command("XADD", (target_name, &id, fields)));
             end = id;
         }
-        length += page.len();
-        first = first.or(page.keys().next().copied());
+        message_count += page.len();
+        first_id = first_id.or(page.keys().next().copied());
         for group in groups {
             each_pending(name, group, &start, &end, source, |pending| {
                 for (id, ..) in pending {
@@ -136,7 +138,7 @@ fn copy_entries(
         // A `(` makes the start of a range exclusive.
         start = format!("({end}");
     }
-    Ok(CopiedEntries { length, first, placeholders })
+    Ok(CopiedEntries { message_count, first_id, placeholders })
 }
 
 /// Removes the placeholders, if any, and then restores the stream's counters with `set_counters`.
@@ -146,20 +148,20 @@ fn remove_placeholders(
     set_counters: Cmd,
     target: &mut dyn CommandExecutor,
 ) -> Result<(), Error> {
-    let CopiedEntries { length, first, mut placeholders } = entries;
+    let CopiedEntries { message_count, first_id, mut placeholders } = entries;
     let target_name = key.target_name();
     if placeholders.is_empty() {
         return Ok(());
     }
     // Remove the leading placeholders with `XTRIM`, and only the others with `XDEL`. `XDEL` raises the highest deleted
     // id, which `XSETID` cannot reset to 0-0, whereas `XTRIM` leaves it unchanged.
-    placeholders.retain(|id| first.is_some_and(|first| *id > first));
+    placeholders.retain(|id| first_id.is_some_and(|first_id| *id > first_id));
     for page in placeholders.chunks(PAGE_ELEMENTS_MAX) {
         let ids: Vec<_> =
             page.iter().map(|(time, sequence)| format!("{time}-{sequence}")).collect();
         target.execute(&[command("XDEL", (target_name, ids))])?;
     }
-    target.execute(&[command("XTRIM", (target_name, "MAXLEN", length)), set_counters])
+    target.execute(&[command("XTRIM", (target_name, "MAXLEN", message_count)), set_counters])
 }
 
 /// Copies a consumer group. Returns the number of pending entries that were dropped, because the target has neither
@@ -172,9 +174,13 @@ fn copy_group(
 ) -> Result<u64, Error> {
     let (stream, target_name) = (&key.name, key.target_name());
     let group: Vec<u8> = field(info, "name")?;
-    let delivered: String = field(info, "last-delivered-id")?;
-    let read = field::<Option<u64>>(info, "entries-read")?.map(|it| ("ENTRIESREAD", it));
-    target.execute(&[command("XGROUP", ("CREATE", target_name, &group, delivered, read))])?;
+    let last_delivered_id: String = field(info, "last-delivered-id")?;
+    let entries_read_option =
+        field::<Option<u64>>(info, "entries-read")?.map(|it| ("ENTRIESREAD", it));
+    target.execute(&[command(
+        "XGROUP",
+        ("CREATE", target_name, &group, last_delivered_id, entries_read_option),
+    )])?;
 
     let consumers: Vec<Info> = source.query(&command("XINFO", ("CONSUMERS", stream, &group)))?;
     for page in consumers.chunks(PAGE_ELEMENTS_MAX) {
@@ -188,7 +194,7 @@ fn copy_group(
 
     let mut dropped = 0;
     each_pending(stream, info, "-", "+", source, |pending| {
-        let claim = |(id, consumer, idle, deliveries): Pending| {
+        let claim = |(id, consumer, idle, deliveries): PendingEntry| {
             let options = ("IDLE", idle, "RETRYCOUNT", deliveries, "FORCE", "JUSTID");
             command("XCLAIM", (target_name, &group, consumer, 0, id, options))
         };
@@ -210,14 +216,14 @@ fn each_pending(
     start: &str,
     end: &str,
     source: &mut dyn CommandExecutor,
-    mut visit: impl FnMut(Vec<Pending>) -> Result<(), Error>,
+    mut visit: impl FnMut(Vec<PendingEntry>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let name: Vec<u8> = field(group, "name")?;
     let mut next = (field::<u64>(group, "pending")? > 0).then(|| start.to_owned());
     while let Some(start) = next {
         let read = command("XPENDING", (stream, &name, start, end, PAGE_ELEMENTS_MAX));
         let page = source.query::<Vec<Value>>(&read)?.into_iter().map(parse);
-        let page: Vec<Pending> = page.collect::<Result<_, _>>()?;
+        let page: Vec<PendingEntry> = page.collect::<Result<_, _>>()?;
         // Only a full page can have a successor, which begins after the page's last id.
         next = page.get(PAGE_ELEMENTS_MAX - 1).map(|(id, ..)| format!("({id}"));
         visit(page)?;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 
-use super::DATABASE_MAX;
+use super::DATABASE_INDEX_MAX;
 use super::connection::Error;
 use crate::cli::Exit;
 use crate::cli::exit::{json_text, print};
@@ -122,10 +122,10 @@ impl Summary {
         self.bar.set_prefix(format!("database {database}"));
     }
 
-    pub(super) fn begin_verification(&self, keys: usize) {
+    pub(super) fn begin_verification(&self, key_count: usize) {
         self.bar.set_prefix("verifying");
         self.bar.set_position(0);
-        self.bar.set_length(keys as u64);
+        self.bar.set_length(key_count as u64);
     }
 
     /// Shows that a large key is still making progress.
@@ -153,18 +153,18 @@ impl Summary {
         self.allows_deletes = true;
     }
 
-    /// Records the final verification of a key, which was first counted under `earlier`. If the verification failed,
+    /// Records the final verification of a key, which was first counted under `earlier_outcome`. If the verification failed,
     /// the key no longer counts as copied or skipped.
     pub(super) fn record_verified(
         &mut self,
         database: u32,
         name: &[u8],
-        earlier: Outcome,
+        earlier_outcome: Outcome,
         found: Result<(), Error>,
     ) {
         self.bar.inc(1);
         if let Err(error) = found {
-            *self.count_of(earlier) -= 1;
+            *self.count_of(earlier_outcome) -= 1;
             let is_missing = matches!(error, Error::Evicted);
             if is_missing && self.allows_deletes {
                 self.vanished += 1;
@@ -180,10 +180,11 @@ impl Summary {
     }
 
     /// Counts all keys of a database as failed, because its number is too high for the cluster.
-    pub(super) fn fail_database(&mut self, database: u32, keys: u64) {
-        self.bar.inc(keys);
-        let reason = format!("a cluster has databases 0 to {DATABASE_MAX}: MOVE the keys to one");
-        self.fail(keys, Failure { database, key: None, reason });
+    pub(super) fn fail_database(&mut self, database: u32, key_count: u64) {
+        self.bar.inc(key_count);
+        let reason =
+            format!("a cluster has databases 0 to {DATABASE_INDEX_MAX}: MOVE the keys to one");
+        self.fail(key_count, Failure { database, key: None, reason });
     }
 
     pub(super) fn record_dropped_pending(&mut self, entries: u64) {
@@ -203,7 +204,7 @@ impl Summary {
         self.complete = error.is_none() && !is_partial;
         // Only `begin` gives the bar a length.
         let has_begun = self.bar.length().is_some();
-        let printed = if json {
+        let print_exit = if json {
             print(&json_text(&self))
         } else if has_begun {
             print(&self.text())
@@ -220,7 +221,7 @@ impl Summary {
                 Exit::Failed.because(format!("could not copy {}", counted(self.failed, "key")))
             }
             None if is_partial => Exit::Failed.because("the copy is incomplete: see the summary"),
-            None => printed,
+            None => print_exit,
         }
     }
 
@@ -240,12 +241,13 @@ impl Summary {
         self.fail(1, Failure { database, key: Some(key), reason: error.to_string() });
     }
 
-    fn fail(&mut self, keys: u64, failure: Failure) {
-        self.failed += keys;
+    fn fail(&mut self, key_count: u64, failure: Failure) {
+        self.failed += key_count;
         let Failure { database, key, reason } = &failure;
-        let what = key.as_ref().map_or("all keys".to_owned(), |key| format!("\"{key}\""));
+        let failed_keys = key.as_ref().map_or("all keys".to_owned(), |key| format!("\"{key}\""));
         let reason = printable(reason);
-        self.bar.suspend(|| eprintln!("not copied: {what} in database {database}: {reason}"));
+        self.bar
+            .suspend(|| eprintln!("not copied: {failed_keys} in database {database}: {reason}"));
         if self.failures.len() < FAILURES_LISTED_MAX {
             self.failures.push(failure);
         }

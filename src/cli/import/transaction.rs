@@ -32,7 +32,7 @@ pub(super) struct Write<'a> {
     pub(super) commands: Vec<Cmd>,
     pub(super) ttl: Ttl,
     /// The number of hash fields whose TTL is not imported.
-    pub(super) expiring_fields: u64,
+    pub(super) expiring_field_count: u64,
 }
 
 /// Groups writes so that each group fits into one transaction, and stays within one shard.

@@ -119,9 +119,9 @@ fn disagreement(replicas: &[Replica]) -> String {
         ("silent", "does not answer", "do not answer"),
         ("unsure", "needs wire level 26 to be compared", "need wire level 26 to be compared"),
     ];
-    let parts = parts.into_iter().filter_map(|(state, one, several)| {
+    let parts = parts.into_iter().filter_map(|(state, singular, plural)| {
         let count = replicas.iter().filter(|it| it.state == state).count();
-        (count > 0).then(|| format!("{count} {}", if count == 1 { one } else { several }))
+        (count > 0).then(|| format!("{count} {}", if count == 1 { singular } else { plural }))
     });
     format!(
         "of {}, {}",

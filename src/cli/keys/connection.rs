@@ -59,10 +59,10 @@ pub(in crate::cli) struct Connection {
     pub(in crate::cli) transport: Transport,
     pub(in crate::cli) address: String,
     /// The advice to print if the connection fails at the current stage.
-    pub(super) advice: &'static str,
+    pub(super) failure_advice: &'static str,
     /// Whether a complete write was sent. After that, a failure must not get an exit code that suggests a retry is
     /// safe.
-    has_written: bool,
+    has_sent_write: bool,
 }
 
 /// A failure that is not printed yet. Converting it to its [`Exit`] prints it.
@@ -102,9 +102,10 @@ impl Target {
             Some((host, port)) => Listener { host, port, has_tls: false, node: None },
             None => self.find_listener()?,
         };
-        let identity = self.cert_file.as_deref().zip(self.key_file.as_deref());
-        let has_tls = has_tls || self.ca_file.is_some() || identity.is_some();
-        let config = has_tls.then(|| tls::client_config(self.ca_file.as_deref(), identity));
+        let client_certificate = self.cert_file.as_deref().zip(self.key_file.as_deref());
+        let has_tls = has_tls || self.ca_file.is_some() || client_certificate.is_some();
+        let config =
+            has_tls.then(|| tls::client_config(self.ca_file.as_deref(), client_certificate));
         let config = config.transpose().map_err(|reason| Failure::new(Exit::Usage, reason))?;
         let address = text::address(&host, port);
         let transport = Transport::open(&host, port, config, "--ca-file").map_err(|reason| {
@@ -113,24 +114,25 @@ impl Target {
                 format!("cannot reach the node's --resp at {address}: {reason}"),
             )
         })?;
-        let advice = if has_tls {
+        let failure_advice = if has_tls {
             "if the node requires a client certificate, pass --cert-file and --key-file"
         } else {
             "is this the node's --resp address?"
         };
-        let mut connection = Connection { transport, address, advice, has_written: false };
+        let mut connection =
+            Connection { transport, address, failure_advice, has_sent_write: false };
         connection.query::<()>(&password.map_or(cmd("PING"), |it| command("AUTH", it)))?;
         // Behind a tunnel or port mapping, the port may belong to another node, so compare the ids.
         if let Some(node) = node {
             let is_expected_node =
                 |it: &Member| it.field("this") == "1" && it.field("node") == node;
-            if !connection.members("QUORUMOR.MEMBERS")?.iter().any(is_expected_node) {
+            if !connection.query_members("QUORUMOR.MEMBERS")?.iter().any(is_expected_node) {
                 let reason = "this is not the node of --http: pass its Redis address with --resp";
                 return Err(connection.fail(Exit::Unreachable, reason));
             }
         }
         connection.set_reply_timeout(Some(REPLY_TIMEOUT))?;
-        connection.advice = "nothing was changed";
+        connection.failure_advice = "nothing was changed";
         Ok(connection)
     }
 
@@ -159,15 +161,18 @@ impl Target {
                 status.map_err(|error| Failure::new(error.exit(), format!("{http}: {error}")))
             }
         }?;
-        let bound = status["resp"]["address"].as_str().and_then(|it| it.parse::<SocketAddr>().ok());
-        let bound =
-            bound.ok_or_else(|| fail("the node names no Redis address: pass it with --resp"))?;
+        let bound_address =
+            status["resp"]["address"].as_str().and_then(|it| it.parse::<SocketAddr>().ok());
+        let bound_address = bound_address
+            .ok_or_else(|| fail("the node names no Redis address: pass it with --resp"))?;
         // Choose the host for the Redis connection. If --http is a loopback address, the node is on this machine, so
         // use the address that its listener is bound to, unless that is a wildcard. Otherwise use the host of --http. A
         // host name is not resolved, because the TLS certificate may be issued for it.
         let host = match http.address.host().parse::<IpAddr>() {
-            Ok(ip) if ip.is_loopback() && !bound.ip().is_unspecified() => bound.ip().to_string(),
-            Ok(_) if bound.ip().is_loopback() => {
+            Ok(ip) if ip.is_loopback() && !bound_address.ip().is_unspecified() => {
+                bound_address.ip().to_string()
+            }
+            Ok(_) if bound_address.ip().is_loopback() => {
                 return Err(fail(
                     "the node takes Redis clients only on loopback: start it with --resp 0.0.0.0 \
                      and --requirepass-file, or run this on its machine with --resp PORT",
@@ -176,7 +181,12 @@ impl Target {
             _ => http.address.host().to_owned(),
         };
         let node = status["node"].as_str().map(str::to_owned);
-        Ok(Listener { host, port: bound.port(), has_tls: status["resp"]["tls"] == true, node })
+        Ok(Listener {
+            host,
+            port: bound_address.port(),
+            has_tls: status["resp"]["tls"] == true,
+            node,
+        })
     }
 }
 
@@ -195,18 +205,19 @@ impl Connection {
     /// Sends a command that may change data.
     pub(super) fn execute_write<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
         if self.send(std::slice::from_ref(command)) {
-            (self.advice, self.has_written) = ("the command may have been executed", true);
+            (self.failure_advice, self.has_sent_write) =
+                ("the command may have been executed", true);
         }
         self.receive()
     }
 
     pub(super) fn receive<T: FromRedisValue>(&mut self) -> Result<T, Failure> {
-        let reply = self.reply()?;
+        let reply = self.receive_raw()?;
         self.parse(reply)
     }
 
     /// The next reply, which may be an error.
-    pub(super) fn reply(&mut self) -> Result<Value, Failure> {
+    pub(super) fn receive_raw(&mut self) -> Result<Value, Failure> {
         self.transport.receive().map_err(|reason| match reason {
             reason if reason.is_timeout() => self.connection_failed("timed out"),
             reason if reason.is_io_error() => self.connection_failed(reason),
@@ -225,8 +236,8 @@ impl Connection {
     }
 
     /// Sends a command that lists members.
-    pub(super) fn members(&mut self, name: &str) -> Result<Vec<Member>, Failure> {
-        Ok(self.query::<Vec<_>>(&cmd(name))?.into_iter().map(Member).collect())
+    pub(super) fn query_members(&mut self, command_name: &str) -> Result<Vec<Member>, Failure> {
+        Ok(self.query::<Vec<_>>(&cmd(command_name))?.into_iter().map(Member).collect())
     }
 
     pub(super) fn set_reply_timeout(&self, timeout: Option<Duration>) -> Result<(), Failure> {
@@ -238,8 +249,8 @@ impl Connection {
     }
 
     fn connection_failed(&self, reason: impl Display) -> Failure {
-        let exit = if self.has_written { Exit::Failed } else { Exit::Unreachable };
-        self.fail(exit, &format!("the connection failed ({reason}); {}", self.advice))
+        let exit = if self.has_sent_write { Exit::Failed } else { Exit::Unreachable };
+        self.fail(exit, &format!("the connection failed ({reason}); {}", self.failure_advice))
     }
 
     fn fail(&self, exit: Exit, reason: &str) -> Failure {

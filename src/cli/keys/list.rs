@@ -21,7 +21,7 @@ const COMMAND_OVERHEAD_BYTES: usize = 64;
 pub(super) fn run(selection: &Selection, has_values: bool, options: &Options) -> Result<(), Exit> {
     selection.warn_of_pattern();
     let mut connection = options.target.connect()?;
-    connection.advice = "the list is incomplete";
+    connection.failure_advice = "the list is incomplete";
     connection.query::<()>(&command("SELECT", selection.database.index()))?;
     let (pattern, mut cursor) = (listing::pattern(selection.prefix()), 0_u64);
     loop {
@@ -58,7 +58,7 @@ fn print_values(connection: &mut Connection, keys: &[Vec<u8>], is_json: bool) ->
         connection.send(&Vec::from_iter(unread.iter().map(|(key, kind)| read_whole(*kind, key))));
         let mut mistyped = Vec::new();
         for (key, kind) in std::mem::take(&mut unread) {
-            match connection.reply()? {
+            match connection.receive_raw()? {
                 Value::ServerError(error) if error.code() == "WRONGTYPE" => mistyped.push(key),
                 reply => match embed::Value::of(kind, to_answer(connection.parse(reply)?)) {
                     Some(value) if is_json => {

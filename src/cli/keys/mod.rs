@@ -26,7 +26,7 @@ use super::Exit;
 use super::resp::command;
 use super::settings::parse;
 use crate::protocol::cell::VALUE_BYTES_MAX;
-use crate::protocol::command::parse::{Flags, served};
+use crate::protocol::command::parse::{Flags, supported_command};
 use crate::protocol::model::database::Database;
 use crate::text::counted;
 
@@ -171,10 +171,10 @@ fn set(
 ) -> Result<(), Exit> {
     let value = value.map_or_else(read_input, |value| Ok(value.into_encoded_bytes()))?;
     let mut connection = options.target.connect()?;
-    let sent = Instant::now();
+    let sent_at = Instant::now();
     connection.execute_write::<()>(&command("SET", (key, value)))?;
     match wait {
-        Some(limit) => wait::report(&mut connection, sent, limit, options.json),
+        Some(limit) => wait::report(&mut connection, sent_at, limit, options.json),
         None if options.json => output::json_line(&json!({ "written": true })),
         None => output::line("OK"),
     }
@@ -253,8 +253,8 @@ fn call(arguments: &[OsString], database: Option<u8>, options: &Options) -> Resu
     let mut request = Cmd::new();
     request.arg(arguments.iter().map(|argument| argument.as_encoded_bytes()).collect::<Vec<_>>());
     // Any command that is not known to be a read counts as a write, so a broken connection warns that it may have run.
-    let has_readonly_flag =
-        served(arguments[0].as_encoded_bytes()).is_some_and(|it| it.flags.has(Flags::READONLY));
+    let has_readonly_flag = supported_command(arguments[0].as_encoded_bytes())
+        .is_some_and(|it| it.flags.has(Flags::READONLY));
     let is_read = has_readonly_flag
         || argument_is(0, &STREAMING_COMMANDS)
         || argument_is(0, &["ping", "info", "time", "echo"]);

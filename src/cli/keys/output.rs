@@ -14,7 +14,7 @@ use crate::cli::Exit;
 use crate::cli::exit::printed;
 use crate::embed;
 use crate::protocol::store::Kind;
-use crate::text::{lossless, printable};
+use crate::text::{escape_invalid_utf8, printable};
 
 pub(super) fn line(text: &str) -> Result<(), Exit> {
     write(format!("{text}\n").as_bytes())
@@ -97,7 +97,7 @@ pub(super) fn reply(reply: &Value, is_json: bool) -> Result<(), Exit> {
 
 /// Bytes as one line of text, with control characters and invalid UTF-8 escaped.
 pub(super) fn escaped(bytes: &[u8]) -> String {
-    printable(&lossless(bytes))
+    printable(&escape_invalid_utf8(bytes))
 }
 
 /// A string, or `{"base64": …}` for bytes that are not UTF-8.

@@ -28,7 +28,7 @@ pub(super) struct Subscription {
     protocol: Protocol,
     /// The command that subscribes to the 0.5.0 channel, in case the node refuses our first request. `None` if the
     /// query needs more than that channel offers.
-    fallback: Option<Cmd>,
+    subscribe_0_5: Option<Cmd>,
 }
 
 enum Protocol {
@@ -42,18 +42,18 @@ impl Subscription {
     /// Connects, and chooses the protocol by the node's version.
     pub(super) fn open(target: &Target, query: &Query) -> Result<Self, Failure> {
         let mut connection = target.connect()?;
-        connection.advice = "the node has stopped, or cannot be reached";
+        connection.failure_advice = "the node has stopped, or cannot be reached";
         connection.set_reply_timeout(Some(SILENCE_MAX))?;
         let info: String = connection.query(&command("INFO", "server"))?;
         let minor_version = info
             .split_once("quorumor_version:0.")
             .and_then(|(_, rest)| rest.split('.').next()?.parse::<u32>().ok());
-        let mut fallback = query
+        let mut subscribe_0_5 = query
             .is_supported_by_0_5()
             .then(|| command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()));
         // A 0.5 node gets the fallback command at once. The watch fails if that node's channel cannot serve the query,
         // or if the node is older still.
-        let protocol = match (minor_version, fallback.take_if(|_| minor_version == Some(5))) {
+        let protocol = match (minor_version, subscribe_0_5.take_if(|_| minor_version == Some(5))) {
             (_, Some(subscribe)) => {
                 connection.query::<()>(&subscribe)?;
                 Protocol::Updates(None)
@@ -73,13 +73,13 @@ impl Subscription {
                 Protocol::Pieces(command("SSUBSCRIBE", [CHANNEL, &channel_suffix].concat()))
             }
         };
-        Ok(Self { connection, protocol, fallback })
+        Ok(Self { connection, protocol, subscribe_0_5 })
     }
 
     /// Waits for the next events; the list is empty after a heartbeat. `Event::Gap` (changes may be missing) and
     /// `Event::Current` (none are) may repeat.
     pub(super) fn next(&mut self) -> Result<Vec<Event>, Failure> {
-        match (self.receive(), self.fallback.take()) {
+        match (self.receive(), self.subscribe_0_5.take()) {
             // The node is at its limit of watches, so fall back to the 0.5.0 channel, which all watches of a prefix
             // share.
             (Err(Failure { exit: Exit::Refused, .. }), Some(subscribe)) => {
@@ -91,21 +91,22 @@ impl Subscription {
     }
 
     fn receive(&mut self) -> Result<Vec<Event>, Failure> {
-        let (connection, mut inbox) = (&mut self.connection, PieceAssembler::default());
+        let (connection, mut assembler) = (&mut self.connection, PieceAssembler::default());
         match &mut self.protocol {
-            // `inbox` joins the pieces, and returns the events after the last one.
+            // `assembler` joins the pieces, and returns the events after the last one.
             Protocol::Pieces(request) => loop {
                 connection.query::<()>(request)?;
-                if let Some(events) =
-                    inbox.add(receive_message(connection)?).map_err(|_| connection.malformed())?
+                if let Some(events) = assembler
+                    .add(receive_message(connection)?)
+                    .map_err(|_| connection.malformed())?
                 {
                     return Ok(events);
                 }
             },
-            Protocol::Updates(expected) => {
+            Protocol::Updates(expected_number) => {
                 let (number, update): (u64, Update) = receive_message(connection)?;
                 let missed_update =
-                    expected.replace(number.wrapping_add(1)).is_some_and(|it| it != number);
+                    expected_number.replace(number.wrapping_add(1)).is_some_and(|it| it != number);
                 let state = if update.has_gap || missed_update {
                     Event::Gap("too many at once, or a replica is down or syncing".to_owned())
                 } else {

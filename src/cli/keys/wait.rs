@@ -18,7 +18,7 @@ use super::connection::{Connection, Member};
 use super::output;
 use crate::cli::Exit;
 use crate::cli::resp::command;
-use crate::text::{distinguish, printable};
+use crate::text::{make_names_unique, printable};
 
 /// The pause between two polls is the elapsed time divided by this.
 const PAUSE_DIVISOR: u32 = 20;
@@ -38,19 +38,20 @@ struct Replica {
     away: bool,
 }
 
-/// Tracks the connection's last write, which was sent at `sent`, and prints the result.
+/// Tracks the connection's last write, which was sent at `sent_at`, and prints the result.
 pub(super) fn report(
     connection: &mut Connection,
-    sent: Instant,
+    sent_at: Instant,
     limit: Duration,
     is_json: bool,
 ) -> Result<(), Exit> {
-    connection.advice = "the key was written, but may not have reached other nodes";
-    let mut replicas = poll_replicas(connection, sent, limit)?;
+    connection.failure_advice = "the key was written, but may not have reached other nodes";
+    let mut replicas = poll_replicas(connection, sent_at, limit)?;
     let arrival_ms = |it: &Replica| it.arrived_ms.unwrap_or(f64::INFINITY);
     replicas.sort_by(|one, other| arrival_ms(one).total_cmp(&arrival_ms(other)));
-    let (total, confirmed) = (replicas.len(), replicas.iter().filter_map(|it| it.after_ms).count());
-    let is_everywhere = confirmed == total && total > 0;
+    let (total, confirmed_count) =
+        (replicas.len(), replicas.iter().filter_map(|it| it.after_ms).count());
+    let is_everywhere = confirmed_count == total && total > 0;
     // A poll that began within the limit can end after it, and confirm a write that arrived too late. So check the
     // arrival times too. A limit of 0 means a single poll, and accepts any time.
     let is_in_time = |it: &Replica| limit.is_zero() || arrival_ms(it) <= limit.as_secs_f64() * 1e3;
@@ -58,9 +59,12 @@ pub(super) fn report(
     let printed = if is_json {
         output::json_line(&json!({ "written": true, "converged": converged, "replicas": replicas }))
     } else {
-        distinguish(replicas.iter_mut().map(|it| (&it.node, &mut it.name)));
-        let each: Vec<_> = replicas.iter().map(describe).collect();
-        output::line(&printable(&format!("OK on {confirmed} of {total}: {}", each.join(", "))))
+        make_names_unique(replicas.iter_mut().map(|it| (&it.node, &mut it.name)));
+        let descriptions: Vec<_> = replicas.iter().map(describe).collect();
+        output::line(&printable(&format!(
+            "OK on {confirmed_count} of {total}: {}",
+            descriptions.join(", ")
+        )))
     };
     if converged {
         printed
@@ -72,61 +76,60 @@ pub(super) fn report(
     }
 }
 
-/// Polls until each replica has the write or is away, or until `limit` has passed since `sent`.
+/// Polls until each replica has the write or is away, or until `limit` has passed since `sent_at`.
 fn poll_replicas(
     connection: &mut Connection,
-    sent: Instant,
+    sent_at: Instant,
     limit: Duration,
 ) -> Result<Vec<Replica>, Exit> {
     // For each node that has confirmed the write: the times of its arrival and of the first confirmation.
-    let mut times = HashMap::new();
+    let mut times_by_node = HashMap::new();
     loop {
-        let requested_at = sent.elapsed();
-        let traced = connection.members("QUORUMOR.TRACE")?;
-        let answered_at = sent.elapsed();
-        for member in traced.iter().filter(|it| it.field("state") == "holds") {
-            times.entry(member.field("node").to_owned()).or_insert(arrival_and_confirmation(
-                member,
-                requested_at,
-                answered_at,
-            ));
+        let requested_at = sent_at.elapsed();
+        let trace = connection.query_members("QUORUMOR.TRACE")?;
+        let answered_at = sent_at.elapsed();
+        for member in trace.iter().filter(|it| it.field("state") == "holds") {
+            times_by_node
+                .entry(member.field("node").to_owned())
+                .or_insert(arrival_and_confirmation(member, requested_at, answered_at));
         }
-        let members = connection.members("QUORUMOR.MEMBERS")?;
-        let up = members.iter().filter(|it| it.field("state") == "up");
-        let up: BTreeSet<_> = up.map(|it| it.field("node")).collect();
+        let members = connection.query_members("QUORUMOR.MEMBERS")?;
+        let up_members = members.iter().filter(|it| it.field("state") == "up");
+        let up_nodes: BTreeSet<_> = up_members.map(|it| it.field("node")).collect();
         let is_silent = |it: &Member| it.field("state") == "silent";
-        let is_away = |it: &Member| is_silent(it) && !up.contains(it.field("node"));
+        let is_away = |it: &Member| is_silent(it) && !up_nodes.contains(it.field("node"));
         let timeout_ms =
-            limit.saturating_sub(sent.elapsed()).min(FALLBACK_WAIT_TIMEOUT).as_millis() as u64;
-        let peers = traced.len().saturating_sub(1);
+            limit.saturating_sub(sent_at.elapsed()).min(FALLBACK_WAIT_TIMEOUT).as_millis() as u64;
+        let peer_count = trace.len().saturating_sub(1);
         // A node of release 0.5.0, which reports no arrival times, lists a peer on a slow link as silent in every poll.
         // If only such peers are left, ask with `WAIT` instead, which gives them more time.
-        let lacks_arrival_times = traced.iter().all(|it| it.field("arrived-us-ago").is_empty());
-        let only_slow_peers_remain = traced.iter().any(is_silent)
-            && !traced.iter().any(|it| is_away(it) || it.field("state") == "lacks");
-        let needs_wait = lacks_arrival_times && only_slow_peers_remain && peers > 0;
-        if needs_wait
+        let lacks_arrival_times = trace.iter().all(|it| it.field("arrived-us-ago").is_empty());
+        let only_slow_peers_remain = trace.iter().any(is_silent)
+            && !trace.iter().any(|it| is_away(it) || it.field("state") == "lacks");
+        let needs_fallback_wait = lacks_arrival_times && only_slow_peers_remain && peer_count > 0;
+        if needs_fallback_wait
             && timeout_ms > 0
-            && connection.query::<usize>(&command("WAIT", (peers, timeout_ms)))? >= peers
+            && connection.query::<usize>(&command("WAIT", (peer_count, timeout_ms)))? >= peer_count
         {
-            let now = sent.elapsed();
-            for member in &traced {
-                times.entry(member.field("node").to_owned()).or_insert((now, now));
+            let now = sent_at.elapsed();
+            for member in &trace {
+                times_by_node.entry(member.field("node").to_owned()).or_insert((now, now));
             }
         }
         let millis = |time: Duration| time.as_micros() as f64 / 1e3;
         let replica = |it: &Member| Replica {
             node: it.field("node").to_owned(),
             name: it.field("name").to_owned(),
-            arrived_ms: times.get(it.field("node")).map(|(arrived, _)| millis(*arrived)),
-            after_ms: times.get(it.field("node")).map(|(_, confirmed)| millis(*confirmed)),
+            arrived_ms: times_by_node.get(it.field("node")).map(|(arrived, _)| millis(*arrived)),
+            after_ms: times_by_node.get(it.field("node")).map(|(_, confirmed)| millis(*confirmed)),
             away: is_away(it),
         };
-        let replicas: Vec<_> = traced.iter().map(replica).collect();
-        if sent.elapsed() >= limit || replicas.iter().all(|it| it.away || it.after_ms.is_some()) {
+        let replicas: Vec<_> = trace.iter().map(replica).collect();
+        if sent_at.elapsed() >= limit || replicas.iter().all(|it| it.away || it.after_ms.is_some())
+        {
             return Ok(replicas);
         }
-        std::thread::sleep(sent.elapsed() / PAUSE_DIVISOR);
+        std::thread::sleep(sent_at.elapsed() / PAUSE_DIVISOR);
     }
 }
 
@@ -138,13 +141,13 @@ fn arrival_and_confirmation(
     answered_at: Duration,
 ) -> (Duration, Duration) {
     let time = |name| member.field(name).parse().ok().map(Duration::from_micros);
-    let confirmed = requested_at + time("answered-after-us").unwrap_or_default();
-    let arrived = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
+    let confirmed_at = requested_at + time("answered-after-us").unwrap_or_default();
+    let arrived_at = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
     // Below wire level 25 a replica reports no arrival time, so use the time of its confirmation. A replica that has no
     // record of the arrival reports the time at which it was asked for it, which is after its confirmation. The write
     // cannot have arrived that late, so cap the time.
-    let arrived = arrived.unwrap_or(confirmed).min(confirmed);
-    (arrived, confirmed)
+    let arrived_at = arrived_at.unwrap_or(confirmed_at).min(confirmed_at);
+    (arrived_at, confirmed_at)
 }
 
 fn describe(Replica { name, arrived_ms, away, .. }: &Replica) -> String {

@@ -51,28 +51,29 @@ struct Printer {
     /// Whether the watch is in a gap; `None` until the watch has begun.
     is_in_gap: Option<bool>,
     /// Whether the output so far may lack changes. `run` then does not exit with success.
-    is_partial: Arc<AtomicBool>,
+    may_lack_changes: Arc<AtomicBool>,
 }
 
 /// Runs until the watch fails, the output is closed, or `--once` has its event or times out.
 pub(super) fn run(args: WatchArgs) -> Exit {
     args.selection.warn_of_pattern();
-    let (limit, initial) = (args.timeout.unwrap_or(Duration::MAX), args.initial);
+    let (timeout, is_mirror) = (args.timeout.unwrap_or(Duration::MAX), args.initial);
     let (exit_sender, exit_receiver) = mpsc::channel();
-    let is_partial = Arc::<AtomicBool>::default();
+    let may_lack_changes = Arc::<AtomicBool>::default();
     let closed_sender = exit_sender.clone();
-    let printer = Printer { args, is_in_gap: None, is_partial: Arc::clone(&is_partial) };
+    let printer =
+        Printer { args, is_in_gap: None, may_lack_changes: Arc::clone(&may_lack_changes) };
     // One thread waits for the output to close, and one prints. The first to finish sends the exit code. Both threads
     // block, and end with the process.
     thread::spawn(move || system::await_closed_output().then(|| closed_sender.send(Exit::Ok)));
     thread::spawn(move || printer.print_events().map_err(|exit| exit_sender.send(exit)));
-    match exit_receiver.recv_timeout(limit) {
-        Ok(Exit::Ok) if is_partial.load(Ordering::Relaxed) => Exit::Failed,
+    match exit_receiver.recv_timeout(timeout) {
+        Ok(Exit::Ok) if may_lack_changes.load(Ordering::Relaxed) => Exit::Failed,
         Ok(exit) => exit,
         Err(mpsc::RecvTimeoutError::Disconnected) => Exit::Failed,
-        Err(_) if initial => Exit::NotConverged.because(format!("no such key was seen within {limit:?}")),
+        Err(_) if is_mirror => Exit::NotConverged.because(format!("no such key was seen within {timeout:?}")),
         Err(_) => Exit::NotConverged.because(format!(
-            "no change was seen within {limit:?}; with --initial, a key that exists already counts too"
+            "no change was seen within {timeout:?}; with --initial, a key that exists already counts too"
         )),
     }
 }
@@ -134,13 +135,13 @@ impl Printer {
                 if self.args.once {
                     eprintln!("warning: {text}")
                 } else {
-                    self.is_partial.store(true, Ordering::Relaxed)
+                    self.may_lack_changes.store(true, Ordering::Relaxed)
                 }
                 self.print_state("gap", &text, json!({ "reason": reason }))
             }
             Event::Reset => {
                 self.replace_in_gap(false);
-                self.is_partial.store(false, Ordering::Relaxed);
+                self.may_lack_changes.store(false, Ordering::Relaxed);
                 self.print_state("reset", "the present keys follow", json!({}))
             }
             Event::Current if self.args.initial => {

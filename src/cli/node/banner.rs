@@ -24,7 +24,7 @@ const HOW_TO_JOIN: &str = "to join a cluster on the LAN: run `quorumor invite` o
 /// How a start differs from a plain restart.
 pub(super) struct StartContext {
     /// No node has run in the data directory before.
-    pub(super) is_new: bool,
+    pub(super) is_new_directory: bool,
     /// The node prints a code for other machines after the banner.
     pub(super) prints_join_code: bool,
     /// A message on what `--create` kept, if the directory had been used before.
@@ -59,37 +59,39 @@ pub(super) fn describe_kept_data(data: &Path) -> Option<String> {
 pub(super) fn text(
     serving: &ServingNode,
     settings: &Settings,
-    context: &StartContext,
+    start: &StartContext,
     previous: Option<PreviousDirectory>,
 ) -> String {
     // Suggest the previous data directory only if this start may be a mistake: this directory is new, the previous one
     // has a secret that these settings lack (`is_preferred`), or the user gave no `--data`. A node with `--peer` or a
     // further `--instance` is meant to be a separate one.
     let previous = previous.filter(|previous| {
-        (context.is_new || previous.is_preferred || settings.data.is_none())
+        (start.is_new_directory || previous.is_preferred || settings.data.is_none())
             && settings.peer.is_empty()
             && settings.instance() == Instance::FIRST
     });
-    let next_step = match &previous {
-        _ if context.prints_join_code => String::new(),
+    let advice = match &previous {
+        _ if start.prints_join_code => String::new(),
         // The user probably meant the previous directory, so do not suggest starting a new cluster here.
-        Some(previous) if previous.is_preferred && stored::missing_secret(settings).is_none() => {
+        Some(previous)
+            if previous.is_preferred && stored::missing_secret_warning(settings).is_none() =>
+        {
             format!("\n{HOW_TO_JOIN}")
         }
-        _ => next_peer_advice(&serving.node, settings),
+        _ => add_peer_advice(&serving.node, settings),
     };
     let previous = previous.map_or_else(String::new, |previous| {
         format!("\nan earlier node used another directory; if you meant that one, stop this node and run:\n  {}\n", previous.command())
     });
-    let existing_data_notice = context.existing_data_notice.as_deref().unwrap_or_default();
+    let existing_data_notice = start.existing_data_notice.as_deref().unwrap_or_default();
     format!(
-        "{}{previous}{existing_data_notice}{next_step}\n",
-        summary(serving, settings, context.is_new)
+        "{}{previous}{existing_data_notice}{advice}\n",
+        summary(serving, settings, start.is_new_directory)
     )
 }
 
 /// Formats the node's identity, addresses and access rules, with a first command to try.
-fn summary(serving: &ServingNode, settings: &Settings, is_new: bool) -> String {
+fn summary(serving: &ServingNode, settings: &Settings, is_new_directory: bool) -> String {
     let ServingNode { node, resp, http, .. } = serving;
     let config = node.config();
     let security = match config.secret {
@@ -131,7 +133,7 @@ fn summary(serving: &ServingNode, settings: &Settings, is_new: bool) -> String {
         config.name,
         short_id(node.id()),
         config.cluster,
-        describe_data(node, is_new),
+        describe_data(node, is_new_directory),
         node.address(),
         resp.address(),
         resp.address().port(),
@@ -173,7 +175,7 @@ fn http_access(settings: &Settings, is_loopback: bool) -> &'static str {
 }
 
 /// Describes the data directory and its durability.
-fn describe_data(node: &Node, is_new: bool) -> String {
+fn describe_data(node: &Node, is_new_directory: bool) -> String {
     let Some(storage) = node.status().storage else {
         return "in memory only: unreplicated data is lost when this node stops".to_owned();
     };
@@ -182,7 +184,7 @@ fn describe_data(node: &Node, is_new: bool) -> String {
         _ => format!("durable within {}", humantime::format_duration(storage.sync_interval)),
     };
     let recovered = match storage.recovered_cells {
-        _ if is_new => "; a NEW directory".to_owned(),
+        _ if is_new_directory => "; a NEW directory".to_owned(),
         0 => String::new(),
         cells => format!("; {cells} entries read in {:.1} s", storage.recovered_seconds),
     };
@@ -191,15 +193,15 @@ fn describe_data(node: &Node, is_new: bool) -> String {
 }
 
 /// Returns advice on how to add another peer.
-fn next_peer_advice(node: &Node, settings: &Settings) -> String {
-    if let Some(why) = stored::missing_secret(settings) {
+fn add_peer_advice(node: &Node, settings: &Settings) -> String {
+    if let Some(why) = stored::missing_secret_warning(settings) {
         return format!("\n{why}");
     }
     let layout = node.layout().map(|layout| format!(" {layout}")).unwrap_or_default();
     let command = format!("quorumor node{}{layout}", shared_flags(settings));
     let address = node.address();
     if address.ip().is_loopback() {
-        let elsewhere = match settings.secret_file {
+        let other_machines_advice = match settings.secret_file {
             Some(_) => "on other machines: listen on an address that they can reach".to_owned(),
             None => format!(
                 "{HOW_TO_JOIN}\nto begin a new one: restart it with --create, which prints a code"
@@ -218,7 +220,7 @@ fn next_peer_advice(node: &Node, settings: &Settings) -> String {
             format!(" --peer {address}")
         };
         return format!(
-            "\none more peer on this machine:\n  {command}{data_flag} --instance {instance}{peer}\n{elsewhere}"
+            "\none more peer on this machine:\n  {command}{data_flag} --instance {instance}{peer}\n{other_machines_advice}"
         );
     }
     let peer = settings.advertise.as_ref().map_or_else(|| as_peers(address), ToString::to_string);
@@ -249,7 +251,7 @@ fn shared_flags(settings: &Settings) -> String {
     ];
     let given = flags.into_iter().filter_map(|(name, value)| Some((name, value?)));
     given
-        .chain(settings.shared())
+        .chain(settings.shared_settings())
         .map(|(name, value)| format!(" --{name} {}", quoted(&value)))
         .collect()
 }

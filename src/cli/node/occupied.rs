@@ -25,48 +25,50 @@ pub(in crate::cli) fn in_use_message(
     addresses: &[(&str, SocketAddr)],
     suggested_instance: Option<(Instance, &[(&str, SocketAddr)])>,
 ) -> Option<String> {
-    // `changes` holds the (flag, new value) pairs for the suggested command.
-    let (mut text, mut changes) = (String::new(), Vec::new());
+    // `flag_changes` holds the (flag, new value) pairs for the suggested command.
+    let (mut text, mut flag_changes) = (String::new(), Vec::new());
     if let Some(data) = data
         && let Some(holder) = lock_holder(data)
     {
         let holder = holder.map_or("another process".to_owned(), |id| format!("process {id}"));
         text += &format!("  --data {} is in use by {holder}\n", data.display());
-        changes.push(match suggested_instance {
+        flag_changes.push(match suggested_instance {
             Some((instance, _)) => ("--instance", instance.to_string()),
             None => ("--data", free_directory(data).display().to_string()),
         });
     }
-    for (flag, address) in addresses.iter().filter(|(flag, address)| is_taken(flag, *address)) {
+    for (flag, address) in addresses.iter().filter(|(flag, address)| is_in_use(flag, *address)) {
         text += &format!("  {flag} {address} is in use\n");
     }
     // Find a free port for each address that the suggested command would find in use.
-    let addresses =
+    let suggested_addresses =
         suggested_instance.map_or(addresses, |(_, instance_addresses)| instance_addresses);
-    for &(flag, address) in addresses.iter().filter(|(flag, address)| is_taken(flag, *address)) {
-        let ports =
-            (1..=PORT_ATTEMPTS_MAX).filter_map(|step| address.port().checked_add(step * PORT_STEP));
+    for &(flag, address) in
+        suggested_addresses.iter().filter(|(flag, address)| is_in_use(flag, *address))
+    {
+        let ports = (1..=PORT_ATTEMPTS_MAX)
+            .filter_map(|attempt| address.port().checked_add(attempt * PORT_STEP));
         let mut candidates = ports.map(|port| SocketAddr::new(address.ip(), port));
         // Skip the ports that the node's other listeners use, or that were already suggested for them.
         let is_reserved = |candidate: &SocketAddr| {
-            addresses.iter().any(|(_, other)| other.port() == candidate.port())
-                || changes.iter().any(|(_, value)| *value == candidate.to_string())
+            suggested_addresses.iter().any(|(_, other)| other.port() == candidate.port())
+                || flag_changes.iter().any(|(_, value)| *value == candidate.to_string())
         };
         let free =
-            candidates.find(|candidate| !is_reserved(candidate) && !is_taken(flag, *candidate));
-        changes.push((flag, free.unwrap_or(SocketAddr::new(address.ip(), 0)).to_string()));
+            candidates.find(|candidate| !is_reserved(candidate) && !is_in_use(flag, *candidate));
+        flag_changes.push((flag, free.unwrap_or(SocketAddr::new(address.ip(), 0)).to_string()));
     }
     if let Some((flag, value)) =
-        changes.iter().rfind(|(flag, _)| ["--http", "--instance"].contains(flag))
+        flag_changes.iter().rfind(|(flag, _)| ["--http", "--instance"].contains(flag))
     {
         text += &format!(
             "Beside it, commands such as `set` and `get` reach this node with {flag} {value}.\n"
         );
     }
-    (!changes.is_empty()).then(|| {
+    (!flag_changes.is_empty()).then(|| {
         format!(
             "another node or program has what this node needs:\n{text}Stop it, or start this node beside it:\n  {}",
-            command_with(&changes)
+            command_with(&flag_changes)
         )
     })
 }
@@ -97,7 +99,7 @@ pub(in crate::cli) fn numbered(data: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Whether another socket is bound to `address`. `--listen` is a UDP address, and the others are TCP.
-fn is_taken(flag: &str, address: SocketAddr) -> bool {
+fn is_in_use(flag: &str, address: SocketAddr) -> bool {
     let bound: io::Result<()> = match flag {
         "--listen" => system::bind_udp(address).map(drop),
         _ => TcpListener::bind(address).map(drop),
@@ -106,8 +108,8 @@ fn is_taken(flag: &str, address: SocketAddr) -> bool {
 }
 
 /// This process's command line, with other values for some flags.
-fn command_with(changes: &[(&str, String)]) -> String {
-    let is_changed = |argument: &str| changes.iter().any(|(flag, _)| *flag == argument);
+fn command_with(flag_changes: &[(&str, String)]) -> String {
+    let is_changed = |argument: &str| flag_changes.iter().any(|(flag, _)| *flag == argument);
     let mut given = usage::arguments().into_iter().map(|it| it.to_string_lossy().into_owned());
     let mut arguments = Vec::new();
     while let Some(argument) = given.next() {
@@ -119,6 +121,6 @@ fn command_with(changes: &[(&str, String)]) -> String {
             None => arguments.push(quoted(&argument)),
         }
     }
-    arguments.extend(changes.iter().map(|(flag, value)| format!("{flag} {}", quoted(value))));
+    arguments.extend(flag_changes.iter().map(|(flag, value)| format!("{flag} {}", quoted(value))));
     arguments.join(" ")
 }

@@ -28,7 +28,7 @@ use crate::server::host::identity::examine_id;
 use crate::storage::{self, lock_holder};
 
 /// The name of `instance.blob`, without its extension.
-const BLOB: &str = "instance";
+const BLOB_NAME: &str = "instance";
 
 /// The contents of `instance.blob`, as MessagePack with field names.
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -47,17 +47,17 @@ struct InstanceRecord {
 
 impl InstanceRecord {
     fn read(directory: &Path) -> Option<Self> {
-        crate::msgpack::decode_named(&storage::read_blob(directory, BLOB).ok()??).ok()
+        crate::msgpack::decode_named(&storage::read_blob(directory, BLOB_NAME).ok()??).ok()
     }
 
     /// Updates `secret_file` to the secret's current path, in case `directory` or its parent was moved.
-    fn relocated(self, directory: &Path) -> Self {
-        let stored = JoinFiles::JOINED.secret_file(directory);
+    fn with_current_secret_path(self, directory: &Path) -> Self {
+        let stored_copy = JoinFiles::JOINED.secret_file(directory);
         let name = self.secret_file.as_deref().and_then(Path::file_name);
         let in_folder = self.secret_in_folder.as_ref().map(|it| directory.with_file_name(it));
         // The file is either in the folder of the instances, or it is the copy that `--create` or `--join` has stored
         // in `directory`.
-        let candidates = [in_folder, Some(stored).filter(|it| it.file_name() == name)];
+        let candidates = [in_folder, Some(stored_copy).filter(|it| it.file_name() == name)];
         let found = candidates.into_iter().flatten().find(|it| it.exists());
         Self { secret_file: found.or(self.secret_file), ..self }
     }
@@ -98,7 +98,7 @@ fn siblings(settings: &Settings) -> Vec<Sibling> {
         let (is_running, is_used) = (lock_holder(&directory).is_some(), their_members.is_some());
         Some(Sibling {
             instance,
-            record: record.relocated(&directory),
+            record: record.with_current_secret_path(&directory),
             is_running,
             is_used,
             is_related,
@@ -132,9 +132,9 @@ pub(super) fn lowest_free_instance(settings: &Settings) -> Option<Instance> {
             && default_address(*instance).port() != settings.listen().port()
     };
     // In-memory instances write no files, so assume that the lower-numbered ones are running.
-    let first =
+    let lowest =
         if settings.data_directory().is_some() { Instance::FIRST } else { settings.instance() };
-    Instance::all().filter(|it| *it >= first && *it != settings.instance()).find(is_free)
+    Instance::all().filter(|it| *it >= lowest && *it != settings.instance()).find(is_free)
 }
 
 /// The addresses of the related instances that are running.
@@ -174,7 +174,7 @@ pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
         && let Some(shared) = settings_to_inherit(settings).filter(|it| it.secret_file.is_some())
     {
         // Store the secret and the shared settings in this node's directory, as `--create` does.
-        stored::create(&settings.clone().or(shared), stored::NO_HEADING)?;
+        stored::store_secret_and_settings(&settings.clone().or(shared), stored::NO_HEADING)?;
     }
     Ok(())
 }
@@ -192,7 +192,7 @@ pub(super) fn add_peers_and_shared_settings(settings: Settings) -> Settings {
 }
 
 /// Warns if a related instance runs without this node's secret, or has data but is stopped while this node is empty.
-fn warn_of_others(settings: &Settings) {
+fn warn_about_siblings(settings: &Settings) {
     let related = Vec::from_iter(siblings(settings).into_iter().filter(|it| it.is_related));
     let lacks_secret = |it: &&Sibling| it.is_running && it.record.secret_file.is_none();
     for Sibling { instance, .. } in
@@ -202,8 +202,8 @@ fn warn_of_others(settings: &Settings) {
             "instance {instance} runs without this node's secret: restart it, and it takes the secret"
         );
     }
-    let is_empty = settings.data_directory().is_none_or(|it| !stored::is_used(it));
-    if let Some(Sibling { instance, .. }) = related.iter().find(|it| it.is_used && is_empty)
+    let is_unused = settings.data_directory().is_none_or(|it| !stored::is_used(it));
+    if let Some(Sibling { instance, .. }) = related.iter().find(|it| it.is_used && is_unused)
         && related.iter().all(|it| !it.is_running)
     {
         log::warn!(
@@ -214,7 +214,7 @@ fn warn_of_others(settings: &Settings) {
 
 /// Writes this node's `instance.blob`, and dials the instances that have started since the settings were resolved.
 pub(super) fn announce(node: &Node, settings: &Settings) {
-    warn_of_others(settings);
+    warn_about_siblings(settings);
     // An in-memory node has no directory to write to.
     let Some(durable) = &node.home().durable else { return };
     let (directory, mut listen) = (durable.journal.directory(), node.address());
@@ -236,7 +236,7 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
     if InstanceRecord::read(directory.path()).as_ref() != Some(&record) {
         let bytes = rmp_serde::to_vec_named(&record).map_err(|error| error.to_string());
         if let Err(error) =
-            bytes.and_then(|it| directory.write_blob(BLOB, &it).map_err(|it| it.to_string()))
+            bytes.and_then(|it| directory.write_blob(BLOB_NAME, &it).map_err(|it| it.to_string()))
         {
             log::warn!("other instances in this folder may not find this node: {error}");
         }

@@ -34,9 +34,9 @@ trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
 /// Repeats interrupted reads. On Linux, Ctrl-Z and `fg` interrupt a read that has a timeout.
-struct Uninterrupted<'a>(&'a mut dyn Stream);
+struct RetryingReader<'a>(&'a mut dyn Stream);
 
-impl Read for Uninterrupted<'_> {
+impl Read for RetryingReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.0.read(buffer) {
@@ -88,7 +88,7 @@ impl Transport {
 
     /// Reads one reply. An error reply is a value.
     pub(super) fn receive(&mut self) -> RedisResult<Value> {
-        self.parser.parse_value(Uninterrupted(&mut *self.stream))
+        self.parser.parse_value(RetryingReader(&mut *self.stream))
     }
 }
 

@@ -57,8 +57,8 @@ pub(in crate::cli) fn client_config(
         .with_custom_certificate_verifier(Arc::new(Verifier { webpki_verifier, trusted }));
     let Some((certificate, key)) = identity else { return Ok(config.with_no_client_auth().into()) };
     let chain = read_certificates("certificate", certificate).map_err(|why| why.to_string())?;
-    let private = read_key(key).map_err(|why| why.to_string())?;
-    config.with_client_auth_cert(chain, private).map(Arc::new).map_err(|why| {
+    let private_key = read_key(key).map_err(|why| why.to_string())?;
+    config.with_client_auth_cert(chain, private_key).map(Arc::new).map_err(|why| {
         format!("cannot use {} as the key of {}: {why}", key.display(), certificate.display())
     })
 }
@@ -90,8 +90,8 @@ impl ServerCertVerifier for Verifier {
         }
         // If the certificate restricts its purposes, they must include server authentication. A byte search is enough
         // in place of parsing, since the user has chosen to trust this very certificate.
-        let has = |identifier| memchr::memmem::find(certificate, identifier).is_some();
-        if has(EXTENDED_KEY_USAGE) && !has(SERVER_AUTHENTICATION) {
+        let contains_oid = |identifier| memchr::memmem::find(certificate, identifier).is_some();
+        if contains_oid(EXTENDED_KEY_USAGE) && !contains_oid(SERVER_AUTHENTICATION) {
             return Err(CertificateError::InvalidPurpose.into());
         }
         verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;

@@ -481,7 +481,7 @@ impl Settings {
     }
 
     /// Whether the node looks for peers by mDNS, which needs a secret and an address on the LAN.
-    pub(super) fn discovers(&self) -> bool {
+    pub(super) fn has_discovery(&self) -> bool {
         self.discovery != Some(LookOnLan::Off)
             && self.secret_file.is_some()
             && !self.listen().ip().is_loopback()
@@ -534,7 +534,7 @@ impl Settings {
 
     /// Returns the settings that must be the same at all members, as (name, value), if they are set. `--shards` and
     /// `--replicas`, the layout, are not included.
-    pub(super) fn shared(&self) -> Vec<(&'static str, String)> {
+    pub(super) fn shared_settings(&self) -> Vec<(&'static str, String)> {
         let all = [
             ("cluster", self.cluster.clone()),
             ("conditional-writes", self.conditional_writes.map(|it| it.to_string())),
@@ -546,7 +546,7 @@ impl Settings {
 
     /// Returns the shared settings and `layout` as TOML.
     pub(super) fn shared_toml(&self, layout: Option<Layout>) -> String {
-        crate::embed::joined::shared_toml(self.shared(), layout)
+        crate::embed::joined::shared_toml(self.shared_settings(), layout)
     }
 
     /// Reads settings from a TOML file.

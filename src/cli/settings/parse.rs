@@ -37,7 +37,7 @@ impl FromStr for Listen {
         let address = bind_address(text, PEER_PORT)?;
         let resolve = |name: &str| Some(bind_address(name, PEER_PORT).ok()?.ip());
         let is_own_name = |(host, _): (String, u16)| {
-            names_machine(&host, &machine_name(), |it| resolve(it) == Some(address.ip()))
+            is_machine_name(&host, &machine_name(), |it| resolve(it) == Some(address.ip()))
         };
         Ok(if address.ip().is_loopback() && host_and_port(text, PEER_PORT).is_ok_and(is_own_name) {
             Self::OwnName(address)
@@ -48,9 +48,9 @@ impl FromStr for Listen {
 }
 
 /// Whether `host` is this machine's name (`machine`) or that name's first label, rather than a name meant for loopback.
-/// If `host` has the same first label and another domain, as `ada.example.org` does for `ada`, then `is_same_address`
+/// If `host` has the same first label and another domain, as `ada.example.org` does for `ada`, then `resolves_like_host`
 /// must confirm that `machine` resolves to the same address as `host`.
-fn names_machine(host: &str, machine: &str, is_same_address: impl Fn(&str) -> bool) -> bool {
+fn is_machine_name(host: &str, machine: &str, resolves_like_host: impl Fn(&str) -> bool) -> bool {
     let [host, machine] = [host, machine].map(|it| it.trim_end_matches('.').to_lowercase());
     let first_label = machine.split('.').next().unwrap_or_default();
     if host.split('.').any(|it| it == "localhost") || host.parse::<IpAddr>().is_ok() {
@@ -58,7 +58,7 @@ fn names_machine(host: &str, machine: &str, is_same_address: impl Fn(&str) -> bo
     }
     host == machine
         || host == first_label
-        || (host.split('.').next() == Some(first_label) && is_same_address(&machine))
+        || (host.split('.').next() == Some(first_label) && resolves_like_host(&machine))
 }
 
 pub(super) fn resp(text: &str) -> Result<SocketAddr, String> {
@@ -71,11 +71,11 @@ pub(in crate::cli) fn threads(text: &str) -> Result<usize, String> {
 }
 
 pub(super) fn http(text: &str) -> Result<SocketAddr, String> {
-    bind_address(without_url(text), HTTP_PORT)
+    bind_address(strip_http_url(text), HTTP_PORT)
 }
 
 /// Returns the host and port of an `http://` URL, such as the banner prints. Any other text is returned as it is.
-pub(in crate::cli) fn without_url(text: &str) -> &str {
+pub(in crate::cli) fn strip_http_url(text: &str) -> &str {
     let rest =
         text.trim().split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
     rest.and_then(|(_, rest)| rest.split(['/', '?', '#']).next()).unwrap_or(text)
@@ -151,7 +151,7 @@ mod tests {
             ("127.0.0.1", "127", true, false),
             ("bob", "ada", true, false),
         ] {
-            assert_eq!(names_machine(host, machine, |_| is_same_address), is_own, "{host}");
+            assert_eq!(is_machine_name(host, machine, |_| is_same_address), is_own, "{host}");
         }
     }
 }

@@ -60,7 +60,7 @@ impl Builder {
         };
         let data = self.data_dir.clone();
         // The first line of the settings file names the code that was used.
-        let code_line = code.map(joined::heading).unwrap_or_default();
+        let code_line = code.map(joined::code_heading).unwrap_or_default();
         // Resume with a stored secret, unless the program passes a code other than the one that obtained it.
         if let Some(data) = data.as_deref().filter(|it| JoinFiles::JOINED.secret_file(it).exists())
             && (code.is_none() || JoinFiles::JOINED.has_line(data, &code_line))
@@ -85,8 +85,8 @@ impl Builder {
                 )
             }
         };
-        let needs_peers = true;
-        self.adopt_settings(&settings, needs_peers)
+        let adopts_peers = true;
+        self.adopt_settings(&settings, adopts_peers)
             .map_err(|_| Error::start(JoinError::Unreadable))?;
         if let Some(directory) = directory {
             let text = code_line
@@ -131,11 +131,11 @@ impl Builder {
         let is_used = joined::is_used(data);
         let problem = if is_joining && is_used && JoinFiles::JOINED.secret_file(data).exists() {
             "already belongs to a cluster: start without the code to stay in it, or join with a new `data_dir`"
-        } else if is_joining && is_used && !self.merges {
+        } else if is_joining && is_used && !self.allows_merge {
             "already has data: join with a new `data_dir`, or set `merge` to bring the data along"
         } else if !is_joining && ClusterRecord::read(data).is_some_and(|it| it.had_secret()) {
             "belongs to a cluster with a secret: pass that with `secret_file`, or use a new `data_dir`"
-        } else if !joined::hides_secret(data).map_err(Error::start)? {
+        } else if !joined::can_protect_secret(data).map_err(Error::start)? {
             "is on a drive that cannot hide the secret from other accounts: use a `data_dir` in your home folder"
         } else {
             return Ok(directory);
@@ -161,8 +161,8 @@ impl Builder {
             .map_err(Error::start)
     }
 
-    /// Fills the settings that the program has not set from `toml`. With `needs_peers`, that includes the peers.
-    fn adopt_settings(&mut self, toml: &str, needs_peers: bool) -> Result<(), String> {
+    /// Fills the settings that the program has not set from `toml`. With `adopts_peers`, that includes the peers.
+    fn adopt_settings(&mut self, toml: &str, adopts_peers: bool) -> Result<(), String> {
         let table: Table = toml::from_str(toml).map_err(|why| why.to_string())?;
         set_if_unset(&mut self.cluster, &table, "cluster")?;
         set_if_unset(&mut self.conditional_writes, &table, "conditional-writes")?;
@@ -170,7 +170,7 @@ impl Builder {
         set_if_unset(&mut self.voters, &table, "voters")?;
         set_if_unset(&mut self.shards, &table, "shards")?;
         set_if_unset(&mut self.replicas, &table, "replicas")?;
-        if let Some(peers) = table.get("peer").filter(|_| needs_peers && self.peers.is_empty()) {
+        if let Some(peers) = table.get("peer").filter(|_| adopts_peers && self.peers.is_empty()) {
             let peers = peers.as_array().map_or(std::slice::from_ref(peers), Vec::as_slice);
             self.peers.extend(peers.iter().filter_map(Value::as_str).map(str::to_owned));
         }

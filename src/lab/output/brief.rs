@@ -13,7 +13,7 @@ use crate::lab::summary::criteria::format_median;
 use crate::lab::summary::lecture::Lecture;
 use crate::lab::summary::method;
 use crate::lab::summary::row::{Row, all_caveats, split_by};
-use crate::lab::summary::saved::{Comparison, Saved};
+use crate::lab::summary::saved::{Comparison, SavedReport};
 use crate::lab::table;
 use crate::text::printable;
 
@@ -24,12 +24,12 @@ pub(crate) fn saved(comparison: &Comparison, columns: usize) -> String {
 }
 
 /// Formats the report of `compare lecture`, which runs all questions: the title, answer and notes of each.
-pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> String {
+pub(crate) fn lecture(lecture: &Lecture, reports: &[SavedReport], columns: usize) -> String {
     let (mut text, columns) = (String::new(), columns.min(TEXT_COLUMNS));
     text.extend(lecture.network.iter().map(|it| it.text(columns) + "\n"));
     for report in reports {
         let (title, answer, notes) = match report {
-            Saved::Load(comparison) => {
+            SavedReport::FixedRate(comparison) => {
                 let Findings { text, views } =
                     Findings::of(&comparison.rows, comparison.question.as_deref());
                 let mut notes = Vec::from_iter(method::sample_sentence(&comparison.rows));
@@ -38,7 +38,7 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> S
                 notes.extend(comparison.notes.clone());
                 (views.first().map(View::title).unwrap_or_default(), text, notes)
             }
-            Saved::Peak(peak) => {
+            SavedReport::Peak(peak) => {
                 let (question, answer) = throughput::choose_and_answer(peak, &peak.rows());
                 (question.title.to_owned(), answer, peak.all_notes())
             }
@@ -103,24 +103,25 @@ pub(super) fn all_notes(rows: &[Row], notes: &[String], columns: usize) -> Strin
 /// The general table compares layouts if the rows have them, and otherwise modes. The table of modes is omitted if the
 /// first view, which illustrates the answer, has columns of its own.
 fn tables(rows: &[Row], views: &[View<'_>], columns: usize) -> String {
-    let general = layouts::tables(rows, columns).or_else(|| {
+    let general_table = layouts::tables(rows, columns).or_else(|| {
         views
             .first()
-            .is_none_or(View::is_general)
+            .is_none_or(View::is_in_general_tables)
             .then(|| modes_table(rows, columns.min(TEXT_COLUMNS)))
     });
-    let specific = views.iter().filter(|it| !it.is_general()).map(|it| view_table(it, columns));
-    general.into_iter().chain(specific).collect()
+    let specific_tables =
+        views.iter().filter(|it| !it.is_in_general_tables()).map(|it| view_table(it, columns));
+    general_table.into_iter().chain(specific_tables).collect()
 }
 
 fn view_table(view: &View<'_>, columns: usize) -> String {
     let metrics = view.metrics();
-    let titles: Vec<_> = metrics.iter().map(|it| it.title).collect();
+    let column_titles: Vec<_> = metrics.iter().map(|it| it.title).collect();
     let line = |row: &&Row| {
         (view.row_label(row), metrics.iter().map(|metric| metric.table_cell(row)).collect())
     };
     let lines: Vec<_> = view.rows.iter().map(line).collect();
-    wrapped(&view.title(), "", columns) + &table::compact(&titles, &lines, columns) + "\n"
+    wrapped(&view.title(), "", columns) + &table::compact(&column_titles, &lines, columns) + "\n"
 }
 
 /// Formats each row's latencies, stale reads and messages, under one heading per network profile and cluster size.
@@ -140,16 +141,19 @@ fn modes_table(rows: &[Row], columns: usize) -> String {
         // Overwrites that lost to an older write, which matter only if clocks are compared
         (rows.iter().any(|row| row.shows_clock), 11),
     ];
-    let line = |name: &str, times: &str, optional_cells: [&str; 5]| {
+    let format_line = |name: &str, times: &str, optional_cells: [&str; 5]| {
         let all_cells = optional_columns.into_iter().zip(optional_cells);
         let shown = all_cells.filter(|((is_shown, _), _)| *is_shown);
         let cells =
             shown.fold(times.to_owned(), |all, ((_, width), cell)| format!("{all} {cell:>width$}"));
         table::line(name, name_width, &cells, columns)
     };
-    let mut text =
-        line("", "  writer waits  issue to all", ["stale", "acked", "", "msgs/", "older won/"]);
-    text += &line(
+    let mut text = format_line(
+        "",
+        "  writer waits  issue to all",
+        ["stale", "acked", "", "msgs/", "older won/"],
+    );
+    text += &format_line(
         "",
         &" p50 ms p99 ms".repeat(2),
         ["reads", "in 1s", "conflicts", "write", "overwrites"],
@@ -168,8 +172,11 @@ fn modes_table(rows: &[Row], columns: usize) -> String {
                 format_median(row.messages_per_write()),
                 row.older_won_cell(),
             ];
-            text +=
-                &line(&name(row), &times.concat(), optional_cells.each_ref().map(String::as_str));
+            text += &format_line(
+                &name(row),
+                &times.concat(),
+                optional_cells.each_ref().map(String::as_str),
+            );
             text.extend((!row.totals.complete).then(|| format!("    ^ {}\n", row.verdict_label())));
         }
     }

@@ -55,8 +55,8 @@ impl GradeSheet {
     /// failing and its warnings.
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
-        write_wrapped(&mut text, "", &self.describe_challenge(), "");
-        let mut names = vec!["program", "verdict", "msgs/op", "median ms", "max ms", "lost"];
+        write_wrapped(&mut text, "", &self.challenge_sentence(), "");
+        let mut headings = vec!["program", "verdict", "msgs/op", "median ms", "max ms", "lost"];
         let mut rows: Vec<_> = self.grades.iter().map(table_row).collect();
         rows.extend(self.challenge.limits.map(|limits| {
             let bounds = [limits.messages_per_operation, limits.median_ms, limits.max_ms];
@@ -64,14 +64,14 @@ impl GradeSheet {
             let lost_allowed = "0".to_owned();
             labels.chain(bounds.map(|bound| format!("< {bound}"))).chain([lost_allowed]).collect()
         }));
-        if self.challenge.second_run().is_some() {
+        if self.challenge.run_with_partitions().is_some() {
             // The second run has partitions. Its column has a cell for each program, and then a 0 for the line of
             // limits.
-            names.push("lost in cuts");
+            headings.push("lost in cuts");
             let lost = self.grades.iter().map(|it| it.lost_with_partitions).chain([Some(0)]);
             rows.iter_mut().zip(lost).for_each(|(row, lost)| row.push(or_dash(lost)));
         }
-        text += &format!("\n{}\n\n", table::fitted(&names, &rows, 1, None));
+        text += &format!("\n{}\n\n", table::fitted(&headings, &rows, 1, None));
         for grade in &self.grades {
             let overload = grade.figures.filter(|it| it.overloaded).map(|_| OVERLOAD_REMARK);
             for remark in
@@ -112,8 +112,10 @@ impl GradeSheet {
         })
     }
 
-    fn describe_challenge(&self) -> String {
-        let Challenge { name, nodes, rate, latency_ms, has_partitions, load, .. } = self.challenge;
+    fn challenge_sentence(&self) -> String {
+        let Challenge {
+            name, nodes, rate, latency_ms, has_partitions, load_duration: load, ..
+        } = self.challenge;
         format!(
             "Challenge {name}: {}, topology {}, {latency_ms} ms links{}, {rate} operations/s for {load:?}, seed {}.{}",
             counted(nodes, "node"),
@@ -121,7 +123,7 @@ impl GradeSheet {
             if has_partitions { " with partitions" } else { "" },
             self.seed,
             self.challenge
-                .second_run()
+                .run_with_partitions()
                 .map_or("", |_| " A second run cuts links, and counts only lost values.")
         )
     }
@@ -165,9 +167,9 @@ mod tests {
     #[test]
     fn each_program_has_one_line_with_its_own_figures() {
         let (challenge, mut history) = ("3d".parse().unwrap(), History::default());
-        let value = history.broadcast();
-        history.acknowledged(value, Duration::ZERO);
-        history.read();
+        let value = history.record_broadcast();
+        history.record_ack(value, Duration::ZERO);
+        history.record_read_request();
         history.record_read_reply(
             0,
             (Duration::from_millis(450), Duration::from_millis(451)),
@@ -180,7 +182,7 @@ mod tests {
             Grade::of(&challenge, "=a\x1b", Err("n0 ended early.\nIts log".to_owned())),
             Grade::of(&challenge, "b.py", Ok(history)),
         ];
-        grades[1].add_partitions(Ok(History::default()));
+        grades[1].add_run_with_partitions(Ok(History::default()));
         let (sheet, mut csv) =
             (GradeSheet { challenge, topology: Topology::Grid, seed: 1, grades }, Vec::new());
         sheet.write_csv(&mut csv).unwrap();

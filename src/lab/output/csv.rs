@@ -1,7 +1,7 @@
 //! The CSV report of `compare`: one line per run.
 //!
 //! Scripts select columns by position, so each new version of the report format adds its columns at the end. A line has
-//! the `BASE_COLUMNS` of the oldest versions, and then those of `appended_cells`.
+//! the `BASE_COLUMNS` of the oldest versions, and then those of `later_format_cells`.
 
 use std::io;
 
@@ -23,15 +23,15 @@ pub(in crate::lab) fn write(
     let mut csv = csv::Writer::from_writer(to);
     let (nodes_max, default_detail) =
         (runs.iter().map(|run| run.nodes).max().unwrap_or(0), Detail::default());
-    let appended = |detail| appended_cells(detail, version, nodes_max).into_iter();
+    let later_cells = |detail| later_format_cells(detail, version, nodes_max).into_iter();
     csv.write_record(
         base_names()
-            .chain(appended(details.first().unwrap_or(&default_detail)).map(|(name, _)| name)),
+            .chain(later_cells(details.first().unwrap_or(&default_detail)).map(|(name, _)| name)),
     )?;
     for (index, run) in runs.iter().enumerate() {
         let detail = details.get(index).unwrap_or(&default_detail);
         csv.write_record(
-            base_values(run, detail).into_iter().chain(appended(detail).map(|(_, value)| value)),
+            base_values(run, detail).into_iter().chain(later_cells(detail).map(|(_, value)| value)),
         )?;
     }
     csv.flush()
@@ -39,7 +39,7 @@ pub(in crate::lab) fn write(
 
 /// Returns the name and value of each column after the base columns, in the order in which the formats added them. A
 /// run that compares layouts has availability columns for up to `nodes_max` failed nodes.
-fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(String, String)> {
+fn later_format_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(String, String)> {
     let mut cells = vec![("format_version".to_owned(), version.to_string())];
     cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));
     let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
@@ -53,7 +53,7 @@ fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(Strin
         FORMAT_4_AND_5_COLUMNS.iter().position(|of_format| of_format.contains(&name.as_str()))
     });
     let times = detail.issue_to_all_ms.as_ref().map(|it| it.times).unwrap_or_default();
-    let times = PERCENTILE_NAMES.iter().zip([times.p50, times.p90, times.p99, times.max]);
+    let times = SUMMARY_FIELDS.iter().zip([times.p50, times.p90, times.p99, times.max]);
     cells.extend(times.map(|(name, time)| {
         (format!("issue_to_all_ms.{name}"), time.map_or(String::new(), number_cell))
     }));
@@ -95,12 +95,12 @@ const FORMAT_7_AND_8_COLUMNS: &[&str] = &[
 ];
 
 /// The fields of a `Summary`. `n` is the number of samples, and `censored` the number of those that never finished.
-const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];
+const SUMMARY_FIELDS: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];
 
 /// Where the value of a CSV column comes from.
 enum Column {
     Plain(fn(&RunResult) -> String),
-    /// Stands for one column per name in [`PERCENTILE_NAMES`].
+    /// Stands for one column per name in [`SUMMARY_FIELDS`].
     Times(fn(&RunResult) -> Summary),
     /// A field that may not have been measured. Its cell is then empty.
     Detail(fn(&Detail) -> Option<String>),
@@ -150,7 +150,7 @@ const BASE_COLUMNS: &[(&str, Column)] = &[
 /// Returns the names of the base columns. They match the JSON keys, with nested keys joined by a dot.
 fn base_names() -> impl Iterator<Item = String> {
     BASE_COLUMNS.iter().flat_map(|(name, column)| match column {
-        Column::Times(_) => PERCENTILE_NAMES.map(|inner| format!("{name}.{inner}")).into(),
+        Column::Times(_) => SUMMARY_FIELDS.map(|inner| format!("{name}.{inner}")).into(),
         _ => vec![(*name).to_owned()],
     })
 }

@@ -53,15 +53,15 @@ impl Export {
             rows.push(run.clone());
         }
         for trace in traces {
-            let Some(issued) = trace.issued else { continue };
+            let Some(issued) = trace.issued_at else { continue };
             let since_issue = |at: Option<Duration>| Some(at?.saturating_sub(issued));
             let numbers =
                 [row, run.result.run, trace.planned.index, trace.planned.node, trace.planned.key];
             let times = [
                 Some(issued),
-                since_issue(trace.acked.map(|(acked_at, _stamp)| acked_at)),
-                since_issue(trace.everywhere),
-                trace.read,
+                since_issue(trace.ack.map(|(acked_at, _stamp)| acked_at)),
+                since_issue(trace.reached_all_at),
+                trace.read_back_latency,
             ];
             let times =
                 times.map(|time| time.map_or(String::new(), |it| milliseconds(it).to_string()));

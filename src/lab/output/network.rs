@@ -6,7 +6,7 @@ use crate::lab::table;
 use crate::text::{counted, printable};
 
 /// The maximum number of pairs or names that are listed. Beyond it, the text gives their count.
-const LISTED_MAX: usize = 8;
+const NAMES_LISTED_MAX: usize = 8;
 
 /// The rate is the weakest part only if the fastest member's exceeds the slowest member's by this factor.
 const SLOW_RATE_FACTOR: f64 = 2.0;
@@ -60,7 +60,7 @@ impl Network {
     /// Returns remarks on outlier pairs, on a shared medium such as Wi-Fi, and on anything that was not measured.
     pub(super) fn remarks(&self) -> Vec<String> {
         let outliers = self.outlier_pairs();
-        let mut remarks = Vec::from_iter(outliers.iter().take(LISTED_MAX).map(|pair| {
+        let mut remarks = Vec::from_iter(outliers.iter().take(NAMES_LISTED_MAX).map(|pair| {
             format!(
                 "The pair {} differs: {} ms, {:.1} % loss.",
                 pair.names.join(" and "),
@@ -69,7 +69,7 @@ impl Network {
             )
         }));
         remarks.extend(
-            (outliers.len() > LISTED_MAX)
+            (outliers.len() > NAMES_LISTED_MAX)
                 .then(|| format!("{} pairs differ in all; --json has each.", outliers.len())),
         );
         remarks.extend(self.medium_mbit.map(|rate| {
@@ -93,19 +93,19 @@ impl Network {
         let rate = |member: &Member| {
             member.sends_mbit.unwrap_or(f64::NAN).min(member.receives_mbit.unwrap_or(f64::NAN))
         };
-        let [_, loss] = range(|it| it.loss_percent);
+        let [_, loss_max] = range(|it| it.loss_percent);
         let [rate_min, rate_max] = range(rate);
         let [round_trip_min, round_trip_max] = range(|it| it.round_trip_ms);
-        let bad_link = self.outlier_pairs().into_iter().find(|pair| {
+        let bad_pair = self.outlier_pairs().into_iter().find(|pair| {
             pair.path.loss_percent >= LOSS_DIFFERENCE
                 || is_longer(pair.path.round_trip_ms, round_trip_max)
         });
         let has_slow_member = rate_max > SLOW_RATE_FACTOR * rate_min
             && self.medium_mbit.is_none_or(|medium| rate_min < medium / BELOW_MEDIUM_FACTOR);
-        let part = if loss >= LOSS_DIFFERENCE {
+        let weakest_part = if loss_max >= LOSS_DIFFERENCE {
             format!(
-                "the loss at {}: up to {loss:.0} % of the packets",
-                self.names_where(|it| it.loss_percent > loss / 2.0)
+                "the loss at {}: up to {loss_max:.0} % of the packets",
+                self.names_where(|it| it.loss_percent > loss_max / 2.0)
             )
         } else if has_slow_member {
             format!(
@@ -116,7 +116,7 @@ impl Network {
             )
         } else if let Some(medium) = self.medium_mbit {
             format!("the shared medium of {} Mbit/s", short(medium))
-        } else if let Some(pair) = bad_link {
+        } else if let Some(pair) = bad_pair {
             format!("the link between {}", printable(&pair.names.join(" and ")))
         } else if is_longer(round_trip_max, round_trip_min) {
             format!(
@@ -135,7 +135,7 @@ impl Network {
                 short(round_trip_max)
             );
         };
-        format!("The weakest part is {part}.")
+        format!("The weakest part is {weakest_part}.")
     }
 
     /// Lists the members that pass `filter` by name, or counts them if there are too many.
@@ -143,6 +143,10 @@ impl Network {
         let names = Vec::from_iter(
             self.members.iter().filter(|it| filter(it)).map(|it| printable(&it.name)),
         );
-        if names.len() > LISTED_MAX { counted(names.len(), "member") } else { listed(names, "and") }
+        if names.len() > NAMES_LISTED_MAX {
+            counted(names.len(), "member")
+        } else {
+            listed(names, "and")
+        }
     }
 }

@@ -46,7 +46,7 @@ impl Report {
         let mut text = wrapped(question.title, "", columns);
         text.extend([0, 1].map(|half| line(COLUMNS.map(|title| title[half]))));
         for rows in rows.chunk_by(Row::has_same_load) {
-            text += &format!("{}\n", rows[0].load());
+            text += &format!("{}\n", rows[0].load_heading());
             text.extend(rows.iter().map(|it| line(cells(it).each_ref().map(String::as_str))));
         }
         let legend = wrapped(&format!("{} {TO_ALL}", self.legend()), "", columns);

@@ -39,13 +39,14 @@ impl Network {
 
     /// Returns the profile as TOML. If it is used with more nodes than were measured, the extra ones join the largest
     /// group.
-    pub(crate) fn profile(&self) -> String {
+    pub(crate) fn profile_toml(&self) -> String {
         let groups = self.groups();
         // Searching in reverse makes the first of several equally large groups win.
-        let typical = (0..groups.len()).rev().max_by_key(|index| groups[*index].len()).unwrap_or(0);
+        let typical_group =
+            (0..groups.len()).rev().max_by_key(|index| groups[*index].len()).unwrap_or(0);
         let mut lines = self.header_lines();
         let typical_rates =
-            groups[typical].iter().filter_map(|node| self.members[*node].sends_mbit);
+            groups[typical_group].iter().filter_map(|node| self.members[*node].sends_mbit);
         let typical_uplink = self.rate_unless_medium_limited(median(typical_rates));
         lines.push(format!("port = {}", toml_rate(typical_uplink)));
         if self.medium_mbit.is_some() {
@@ -61,9 +62,9 @@ impl Network {
                 Vec::from_iter(wireless.map(toml_group_name)).join(", ")
             ));
         }
-        self.write_groups(&groups, typical, &mut lines);
+        self.write_groups(&groups, typical_group, &mut lines);
         self.write_rates(typical_uplink, &mut lines);
-        self.write_links(&groups, typical, &mut lines);
+        self.write_links(&groups, typical_group, &mut lines);
         lines.join("\n") + "\n"
     }
 
@@ -88,9 +89,9 @@ impl Network {
         lines
     }
 
-    /// Writes `[groups]`, which gives each member's name its node number, and lists the nodes of each group. `typical`
+    /// Writes `[groups]`, which gives each member's name its node number, and lists the nodes of each group. `typical_group`
     /// is the index of the largest group.
-    fn write_groups(&self, groups: &[Vec<usize>], typical: usize, lines: &mut Vec<String>) {
+    fn write_groups(&self, groups: &[Vec<usize>], typical_group: usize, lines: &mut Vec<String>) {
         let size = self.members.len();
         lines.push("\n[groups] # node 0 is the first primary".to_owned());
         lines.extend(
@@ -103,7 +104,7 @@ impl Network {
             "# Inferred: members with like links. Further nodes join the largest group.".to_owned(),
         );
         for (index, members) in groups.iter().enumerate() {
-            let extra_nodes_range = (index == typical).then(|| format!("\"{size}-\""));
+            let extra_nodes_range = (index == typical_group).then(|| format!("\"{size}-\""));
             lines.push(format!(
                 "{} = [{}]",
                 toml_group_name(index),
@@ -123,8 +124,8 @@ impl Network {
         let has_other_uplink = |member: &&Member| {
             let uplink = self.rate_unless_medium_limited(member.sends_mbit);
             match uplink.zip(typical_uplink) {
-                Some((own, typical)) => {
-                    own.max(typical) > UPLINK_DIFFERENCE_FACTOR * own.min(typical)
+                Some((own, typical_rate)) => {
+                    own.max(typical_rate) > UPLINK_DIFFERENCE_FACTOR * own.min(typical_rate)
                 }
                 // At least one rate is unlimited. A member that was not measured keeps the default.
                 None => member.sends_mbit.is_some() && uplink != typical_uplink,
@@ -146,13 +147,13 @@ impl Network {
     }
 
     /// Writes `[default]` from the typical group, and a `[[link]]` for each other pair of groups and each outlier.
-    fn write_links(&self, groups: &[Vec<usize>], typical: usize, lines: &mut Vec<String>) {
+    fn write_links(&self, groups: &[Vec<usize>], typical_group: usize, lines: &mut Vec<String>) {
         let all = Vec::from_iter(0..self.members.len());
         // If the typical group has no measured pair, the median over all pairs is the default.
-        let default_pairs = self
-            .pairs_between(&groups[typical], &groups[typical])
+        let default_link = self
+            .pairs_between(&groups[typical_group], &groups[typical_group])
             .or_else(|| self.pairs_between(&all, &all));
-        lines.extend(default_pairs.map(|(_, path)| {
+        lines.extend(default_link.map(|(_, path)| {
             let fields = toml_link_fields(path);
             format!("\n[default] # inferred: both directions of a link are equal\n{fields}")
         }));
@@ -161,10 +162,11 @@ impl Network {
         };
         for (from, from_nodes) in groups.iter().enumerate() {
             for (to, to_nodes) in groups.iter().enumerate().skip(from) {
-                let is_default = (from, to) == (typical, typical);
-                let found = self.pairs_between(from_nodes, to_nodes).filter(|_| !is_default);
+                let is_default = (from, to) == (typical_group, typical_group);
+                let group_link = self.pairs_between(from_nodes, to_nodes).filter(|_| !is_default);
                 lines.extend(
-                    found.map(|(_, path)| link(toml_group_name(from), toml_group_name(to), path)),
+                    group_link
+                        .map(|(_, path)| link(toml_group_name(from), toml_group_name(to), path)),
                 );
             }
         }
@@ -247,7 +249,7 @@ mod tests {
                 },
             }));
         }
-        let text = network.profile();
+        let text = network.profile_toml();
         let profile = Profile::parse("ours", &text).unwrap();
         for (one, other) in (0..6).flat_map(|one| (0..one).map(move |it| (one, it))) {
             assert_eq!(

@@ -150,14 +150,14 @@ pub struct Report {
     config: CompareConfig,
     /// For each of the `rows`, its summary together with the baseline's, or `None` if the baseline lacks the row. The
     /// whole field is `None` without a baseline.
-    baseline: Option<Vec<Option<Match>>>,
+    baseline_matches: Option<Vec<Option<Match>>>,
     /// Like `baseline`, with the whole rows instead of their summaries.
-    pairs: Vec<Option<Pair>>,
+    baseline_pairs: Vec<Option<Pair>>,
     /// The `--fail-if` conditions that could not be evaluated, because samples or a value to compare were missing.
-    inconclusive: Vec<String>,
+    inconclusive_conditions: Vec<String>,
     /// Whether every row has a match in the baseline, with enough samples on both sides. A contrast row need not have a
     /// match. It is true without a baseline.
-    is_comparable: bool,
+    is_comparable_to_baseline: bool,
     /// For each of the `runs`, the fields that report formats after version 1 have added. `RunResult` has those of
     /// version 1.
     details: Vec<Detail>,
@@ -241,7 +241,7 @@ impl Report {
         baseline: Option<&Baseline>,
     ) -> Self {
         let Measurements { runs, mut notes, command, question, has_contrast } = measurements;
-        notes.extend(warnings::of_profiles(config, &runs));
+        notes.extend(warnings::profile_notes(config, &runs));
         let rows = Row::group(&runs);
         let (runs, details): (Vec<_>, _) =
             runs.into_iter().map(|run| (run.result, run.detail)).unzip();
@@ -251,27 +251,27 @@ impl Report {
                 Row::group(&baseline?.matching_runs(&row.runs[0].result, &row.runs[0].detail));
             Some(Pair::new(row, baseline_rows.first()?))
         };
-        let pairs: Vec<_> = rows.iter().map(pair_with_baseline).collect();
+        let baseline_pairs: Vec<_> = rows.iter().map(pair_with_baseline).collect();
         notes.extend(std::collections::BTreeSet::from_iter(
-            pairs.iter().flatten().flat_map(Pair::notes),
+            baseline_pairs.iter().flatten().flat_map(Pair::notes),
         ));
         let to_match = |pair: &Pair| Match {
             now: pair.now.summary.clone(),
             before: pair.before.summary.clone(),
         };
         let matches: Option<Vec<_>> =
-            baseline.map(|_| pairs.iter().map(|it| it.as_ref().map(to_match)).collect());
+            baseline.map(|_| baseline_pairs.iter().map(|it| it.as_ref().map(to_match)).collect());
         let is_contrast = |row: &Row| has_contrast && !row.is_strong() && !row.summary.eager;
-        let (crossed, inconclusive) =
+        let (crossed, inconclusive_conditions) =
             check_thresholds(thresholds, &rows, matches.as_deref(), is_contrast);
         if rows.iter().any(is_contrast) && thresholds.iter().any(|it| !it.needs_baseline()) {
             notes.push(CONTRAST_NOTE.to_owned());
         }
-        let has_enough_samples = |(found, row): (&Option<Match>, &Row)| {
+        let has_enough_samples = |(matched, row): (&Option<Match>, &Row)| {
             // Only a contrast row may be missing from the baseline.
-            found.as_ref().map_or(is_contrast(row), Match::enough)
+            matched.as_ref().map_or(is_contrast(row), Match::enough)
         };
-        let is_comparable = matches.iter().flatten().zip(&rows).all(has_enough_samples);
+        let is_comparable_to_baseline = matches.iter().flatten().zip(&rows).all(has_enough_samples);
         let worst = runs.iter().map(|run| run.verdict).max().unwrap_or_default();
         let threshold_verdict = if crossed.is_empty() { Verdict::Ok } else { Verdict::Threshold };
         Self {
@@ -285,10 +285,10 @@ impl Report {
             definitions: definitions(&rows),
             question,
             config: config.clone(),
-            baseline: matches,
-            pairs,
-            inconclusive,
-            is_comparable,
+            baseline_matches: matches,
+            baseline_pairs,
+            inconclusive_conditions,
+            is_comparable_to_baseline,
             details,
             rows,
             notes,
@@ -298,7 +298,11 @@ impl Report {
     /// Returns the overall result. A failure takes precedence over a lack of samples.
     pub fn outcome(&self) -> Outcome {
         match self.verdict {
-            Verdict::Ok if self.is_comparable && self.inconclusive.is_empty() => Outcome::Ok,
+            Verdict::Ok
+                if self.is_comparable_to_baseline && self.inconclusive_conditions.is_empty() =>
+            {
+                Outcome::Ok
+            }
             Verdict::Ok => Outcome::TooFewSamples,
             _ => Outcome::Failed,
         }
@@ -306,11 +310,11 @@ impl Report {
 
     /// Formats the report as text, ending with a line break. `columns` is the terminal's width, or `None` for a file.
     pub fn text(&self, columns: Option<usize>) -> String {
-        self.wide(columns, true)
+        self.wide_text(columns, true)
     }
 
     /// Formats the full report, as `Report::text` does, with or without the definitions of its terms.
-    pub(crate) fn wide(&self, columns: Option<usize>, has_definitions: bool) -> String {
+    pub(crate) fn wide_text(&self, columns: Option<usize>, has_definitions: bool) -> String {
         let mut text = format!("{}\n\n", self.results_table(columns));
         if let Some(tables) = layouts::tables(&self.rows, text_columns(columns)) {
             text += &(tables + &wrapped(layouts::LEGEND, "", text_columns(columns)) + "\n");
@@ -323,7 +327,7 @@ impl Report {
     }
 
     /// Formats the short form of [`Report::text`], for a terminal that is `columns` wide.
-    pub(crate) fn brief(&self, columns: usize) -> String {
+    pub(crate) fn brief_text(&self, columns: usize) -> String {
         let (mut baseline, mut failures) = (String::new(), String::new());
         self.write_baseline(&mut baseline, Some(columns.min(TEXT_COLUMNS)));
         self.write_failures(&mut failures);
@@ -412,9 +416,10 @@ impl Report {
     /// Writes the tables that belong to particular questions (named experiments), except those whose columns the
     /// general tables show already.
     fn write_question_tables(&self, text: &mut String, columns: Option<usize>) {
-        for view in self.findings().views.iter().filter(|it| !it.is_general()) {
+        for view in self.findings().views.iter().filter(|it| !it.is_in_general_tables()) {
             let metrics = view.metrics();
-            let names: Vec<_> = [""].into_iter().chain(metrics.iter().map(|it| it.title)).collect();
+            let titles: Vec<_> =
+                [""].into_iter().chain(metrics.iter().map(|it| it.title)).collect();
             let line = |row: &&Row| {
                 [view.row_label(row)]
                     .into_iter()
@@ -422,7 +427,7 @@ impl Report {
                     .collect()
             };
             let lines: Vec<_> = view.rows.iter().map(line).collect();
-            let table = table::fitted(&names, &lines, 1, columns);
+            let table = table::fitted(&titles, &lines, 1, columns);
             let note = wrapped(&view.note(), "", text_columns(columns));
             let _ = writeln!(text, "{}\n{table}\n{note}", view.title());
         }
@@ -430,8 +435,8 @@ impl Report {
 
     /// Writes the table of ratios to the baseline, if there is one.
     fn write_baseline(&self, text: &mut String, columns: Option<usize>) {
-        let Some(matches) = &self.baseline else { return };
-        let mut names = vec![
+        let Some(matches) = &self.baseline_matches else { return };
+        let mut titles = vec![
             "profile",
             "nodes",
             "strategy",
@@ -442,7 +447,7 @@ impl Report {
             "msgs",
             "bytes",
         ];
-        let mut rows = Vec::new();
+        let mut lines = Vec::new();
         let has_joiners = self.rows.iter().any(|row| row.totals.conditions.joiner.is_some());
         let extra_metrics = [
             ("issue to all p50", TIME_TO_ALL),
@@ -451,20 +456,25 @@ impl Report {
         ];
         // The catch-up columns apply only if a node joins or returns.
         let extra_metrics = &extra_metrics[..if has_joiners { 3 } else { 1 }];
-        names.extend(extra_metrics.iter().map(|(title, _)| *title));
-        for ((matched, now), pair) in matches.iter().zip(&self.rows).zip(&self.pairs) {
-            let summary = &now.summary;
+        titles.extend(extra_metrics.iter().map(|(title, _)| *title));
+        for ((matched, current_row), pair) in
+            matches.iter().zip(&self.rows).zip(&self.baseline_pairs)
+        {
+            let summary = &current_row.summary;
             let mut cells = vec![
                 printable(&summary.profile),
                 summary.nodes.to_string(),
-                now.totals
+                current_row
+                    .totals
                     .conditions
                     .external_system()
-                    .map_or(now.gossip_method().to_string(), |_| "-".to_owned()),
-                if now.has_default_conditions() {
-                    now.mode_name() + &now.clock_suffix() + &now.layout_suffix()
+                    .map_or(current_row.gossip_method().to_string(), |_| "-".to_owned()),
+                if current_row.has_default_conditions() {
+                    current_row.mode_name()
+                        + &current_row.clock_suffix()
+                        + &current_row.layout_suffix()
                 } else {
-                    now.variant_label()
+                    current_row.variant_label()
                 },
             ];
             match matched {
@@ -483,19 +493,20 @@ impl Report {
             cells.extend(
                 extra_metrics.iter().filter_map(|(_, metric)| Some(pair.as_ref()?.cell(metric))),
             );
-            rows.push(cells);
+            lines.push(cells);
         }
         let title = format!(
             "Against the baseline, ratios of medians now to then (! where at least {RUNS_CLEAR} \
              runs on both sides do not touch):"
         );
         *text += &wrapped(&title, "", columns.unwrap_or(usize::MAX));
-        let _ = writeln!(text, "{}\n", table::fitted(&names, &rows, 4, columns));
+        let _ = writeln!(text, "{}\n", table::fitted(&titles, &lines, 4, columns));
     }
 
     /// Writes a line for each failed row, each crossed condition, and each check that had too few samples.
     fn write_failures(&self, text: &mut String) {
-        for matched in self.baseline.iter().flatten().flatten().filter(|matched| !matched.enough())
+        for matched in
+            self.baseline_matches.iter().flatten().flatten().filter(|matched| !matched.enough())
         {
             let _ = writeln!(
                 text,
@@ -521,7 +532,7 @@ impl Report {
         for Crossed { condition, configuration } in &self.crossed {
             let _ = writeln!(text, "failed: {condition}: {configuration}");
         }
-        for inconclusive in &self.inconclusive {
+        for inconclusive in &self.inconclusive_conditions {
             let _ = writeln!(text, "too few samples for a verdict: {inconclusive}");
         }
     }
@@ -558,7 +569,8 @@ impl Report {
         for (term, meaning) in definitions(&self.rows).iter().filter(|_| has_definitions) {
             *text += &wrapped(&format!("  {term}: {meaning}."), "    ", columns);
         }
-        if has_definitions && self.configurations.iter().any(|found| found.theory_ms.is_some()) {
+        if has_definitions && self.configurations.iter().any(|summary| summary.theory_ms.is_some())
+        {
             *text += &wrapped(&format!("  {DEFINITION_THEORY}."), "    ", columns);
         }
         let conclusion = brief::result_paragraph(&self.findings().text, columns);
@@ -569,12 +581,12 @@ impl Report {
     }
 }
 
-/// The wide table, with one line per row. `base_names` and `detail_names` return column titles, and `base_cells` and
+/// The wide table, with one line per row. `base_titles` and `detail_titles` return column titles, and `base_cells` and
 /// `detail_cells` must return the same columns in the same order. The flags say which optional columns appear.
 struct ResultsTable<'a> {
     rows: &'a [Row],
     /// The numeric parameters that the comparison varies. Each has a column of its own.
-    swept: &'a [Swept],
+    swept_axes: &'a [Swept],
     has_several_runs: bool,
     has_theory: bool,
     has_modes: bool,
@@ -590,7 +602,7 @@ impl<'a> ResultsTable<'a> {
     fn new(rows: &'a [Row], has_several_runs: bool, has_theory: bool) -> Self {
         Self {
             rows,
-            swept: rows.first().map_or(&[][..], |row| &row.swept),
+            swept_axes: rows.first().map_or(&[][..], |row| &row.swept_axes),
             has_several_runs,
             has_theory,
             has_modes: rows.iter().any(|row| row.mode_name() != "eventual"),
@@ -602,22 +614,22 @@ impl<'a> ResultsTable<'a> {
     }
 
     fn text(&self, columns: Option<usize>) -> String {
-        let mut names = self.base_names();
-        let base_columns = names.len();
+        let mut titles = self.base_titles();
+        let base_column_count = titles.len();
         // Newer columns go last, because scripts select columns by position.
-        names.extend(self.detail_names());
+        titles.extend(self.detail_titles());
         let mut parameters =
             vec![("workload", Parameter::Workload), ("read at", Parameter::ReadAt)];
         parameters
             .retain(|(_, parameter)| self.rows.iter().any(|row| parameter.value(row).is_some()));
-        names.extend(parameters.iter().map(|(title, _)| *title));
+        titles.extend(parameters.iter().map(|(title, _)| *title));
         let mut lines = Vec::new();
         for row in self.rows {
             let mut cells = self.base_cells(row);
             if self.has_details {
                 // A row without a theoretical prediction lacks the last base cells. Pad it, so that its detail cells
                 // are in the right columns.
-                cells.resize(base_columns, "-".to_owned());
+                cells.resize(base_column_count, "-".to_owned());
                 cells.extend(self.detail_cells(row));
             }
             let cell = |parameter: Parameter| parameter.value(row).unwrap_or("-".to_owned());
@@ -625,18 +637,22 @@ impl<'a> ResultsTable<'a> {
             lines.push(cells);
         }
         let leading_text_columns = if self.has_modes { 5 } else { 4 };
-        table::fitted(&names, &lines, leading_text_columns, columns)
+        table::fitted(&titles, &lines, leading_text_columns, columns)
     }
 
-    fn base_names(&self) -> Vec<&'static str> {
-        let mut names = vec!["profile", "nodes", "strategy"];
-        names.extend(self.has_modes.then_some("mode"));
-        names.extend(["verdict", "issue to all p50", "p90", "p99", "max", "ack p50", "ack p99"]);
-        names.push("acked/s");
-        names.extend(["available", "gap", "msgs/write", "bytes/write", "conflicts"]);
-        names.extend(if self.has_several_runs { &["p50 of runs", "p99 of runs"][..] } else { &[] });
-        names.extend(if self.has_theory { &["theory p50", "p99"][..] } else { &[] });
-        names
+    fn base_titles(&self) -> Vec<&'static str> {
+        let mut titles = vec!["profile", "nodes", "strategy"];
+        titles.extend(self.has_modes.then_some("mode"));
+        titles.extend(["verdict", "issue to all p50", "p90", "p99", "max", "ack p50", "ack p99"]);
+        titles.push("acked/s");
+        titles.extend(["available", "gap", "msgs/write", "bytes/write", "conflicts"]);
+        titles.extend(if self.has_several_runs {
+            &["p50 of runs", "p99 of runs"][..]
+        } else {
+            &[]
+        });
+        titles.extend(if self.has_theory { &["theory p50", "p99"][..] } else { &[] });
+        titles
     }
 
     fn base_cells(&self, row: &Row) -> Vec<String> {
@@ -666,27 +682,27 @@ impl<'a> ResultsTable<'a> {
         if self.has_several_runs {
             cells.extend([issue_to_all.p50, issue_to_all.p99].map(format_range));
         }
-        if let Some(expected) = summary.theory_ms {
-            let (low, high) = (short(expected.run_p50_low), short(expected.run_p50_high));
-            cells.push(format!("{} [{low}..{high}]", short(expected.p50)));
-            cells.push(short(expected.p99));
+        if let Some(theory) = summary.theory_ms {
+            let (low, high) = (short(theory.run_p50_low), short(theory.run_p50_high));
+            cells.push(format!("{} [{low}..{high}]", short(theory.p50)));
+            cells.push(short(theory.p99));
         }
         cells
     }
 
-    fn detail_names(&self) -> Vec<&'static str> {
-        let mut names = Vec::new();
+    fn detail_titles(&self) -> Vec<&'static str> {
+        let mut titles = Vec::new();
         if self.has_details {
-            names.extend(["ack to all p50", "p99", "stale %", "clock", "older won", "saturated"]);
+            titles.extend(["ack to all p50", "p99", "stale %", "clock", "older won", "saturated"]);
         }
         // `shape` is the row's layout of shards and replicas, if layouts are compared.
-        names.extend(self.rows.iter().find_map(Row::shape).map(|_| "layout"));
-        names.extend(self.has_topologies.then_some("topology"));
-        names.extend(self.swept.iter().map(|axis| axis.titles().table_column));
-        names.extend(self.swept.contains(&Swept::MissedWrites).then_some("joiner"));
-        names.extend(self.has_faults.then_some("faults"));
-        names.extend(self.has_voters.then_some("voters down"));
-        names
+        titles.extend(self.rows.iter().find_map(Row::shape).map(|_| "layout"));
+        titles.extend(self.has_topologies.then_some("topology"));
+        titles.extend(self.swept_axes.iter().map(|axis| axis.titles().table_column));
+        titles.extend(self.swept_axes.contains(&Swept::MissedWrites).then_some("joiner"));
+        titles.extend(self.has_faults.then_some("faults"));
+        titles.extend(self.has_voters.then_some("voters down"));
+        titles
     }
 
     fn detail_cells(&self, row: &Row) -> Vec<String> {
@@ -700,7 +716,7 @@ impl<'a> ResultsTable<'a> {
         cells.extend(row.shape().map(|shape| shape.to_string()));
         cells.extend(self.has_topologies.then(|| conditions.topology.to_string()));
         cells.extend(
-            self.swept.iter().map(|axis| row.swept_value(*axis).map_or("-".to_owned(), plain)),
+            self.swept_axes.iter().map(|axis| row.swept_value(*axis).map_or("-".to_owned(), plain)),
         );
         cells.extend(conditions.joiner.map(|it| it.to_string().replace(" node", "")));
         cells.extend(
@@ -758,9 +774,9 @@ fn check_thresholds(
             }
             let has_enough_samples =
                 !threshold.needs_baseline() || matched.is_some_and(Match::enough);
-            let now =
+            let summary =
                 matched.filter(|_| threshold.needs_baseline()).map_or(&row.summary, |it| &it.now);
-            match threshold.check(now, matched.map(|matched| &matched.before)) {
+            match threshold.check(summary, matched.map(|matched| &matched.before)) {
                 Finding::Crossed if has_enough_samples => crossed
                     .push(Crossed { condition: threshold.to_string(), configuration: row.name() }),
                 // `Kept` means that the condition is false, so the row passes.
@@ -822,7 +838,7 @@ mod tests {
         runs[1].result.strategy = "push".parse().unwrap();
         runs[1].detail.busy_percent = Some(97.0);
         let measurements = Measurements { runs, ..Measurements::default() };
-        let text = Report::of(&small_config(), measurements, &[], None).brief(200);
+        let text = Report::of(&small_config(), measurements, &[], None).brief_text(200);
         let lines: Vec<_> = text.lines().collect();
         assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
         let names = Vec::from_iter(lines.iter().filter(|it| it.starts_with("  eventual")));
@@ -850,7 +866,7 @@ mod tests {
             &[],
             None,
         );
-        let text = report.brief(100).replace("\n  ", " ");
+        let text = report.brief_text(100).replace("\n  ", " ");
         assert_eq!(text.matches("machine saturated").count(), 1, "{text}");
         assert!(
             text.contains("4 nodes: machine saturated: in the busiest row, busiest thread at 97 %"),

@@ -32,9 +32,9 @@ const RUMOR_MAX: u8 = 10;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Axes {
     /// The values of `--consistency`.
-    pub(crate) levels: Vec<Level>,
+    pub(crate) consistencies: Vec<ConsistencyChoice>,
     /// The values of `--strategies`.
-    pub(crate) methods: Vec<Method>,
+    pub(crate) methods: Vec<GossipMethod>,
     /// The times between two anti-entropy rounds.
     pub(crate) intervals: Vec<Duration>,
     pub(crate) fanouts: Vec<usize>,
@@ -43,21 +43,21 @@ pub(crate) struct Axes {
     /// Packet loss rates, in per cent.
     pub(crate) losses: Vec<f64>,
     /// The node failures.
-    pub(crate) downs: Vec<Down>,
+    pub(crate) failures: Vec<Down>,
     pub(crate) topologies: Vec<Topology>,
     /// The numbers of writes that a returning or new node has missed, and must catch up on.
-    pub(crate) missed: Vec<usize>,
+    pub(crate) missed_write_counts: Vec<usize>,
     pub(crate) clocks: Vec<Clock>,
-    pub(crate) voters: Vec<usize>,
-    /// Whether each value of `voters` also sets the cluster size, so that every node votes.
-    pub(crate) do_all_vote: bool,
+    pub(crate) voter_counts: Vec<usize>,
+    /// Whether each value of `voter_counts` also sets the cluster size, so that every node votes.
+    pub(crate) all_nodes_vote: bool,
     /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
     /// the start.
     pub(crate) failing_node_has_clients: bool,
     /// External programs that are measured in place of Quorumor's nodes.
     pub(crate) programs: Vec<String>,
     /// The values of `--workload`.
-    pub(crate) mixes: Vec<Mix>,
+    pub(crate) workloads: Vec<Mix>,
     pub(crate) read_at: Vec<ReadAt>,
     /// The shards and replicas of `--shards`. Each point is then measured unpartitioned too.
     pub(crate) layout: Option<Layout>,
@@ -65,19 +65,19 @@ pub(crate) struct Axes {
 
 /// A value of `--consistency`: a mode, and in eventual mode what the clients additionally wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Level {
+pub(crate) struct ConsistencyChoice {
     pub(crate) mode: Consistency,
     pub(crate) guarantee: Option<Guarantee>,
 }
 
 /// A value of `--strategies`: how writes spread in eventual mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Method {
+pub(crate) struct GossipMethod {
     /// The kind of anti-entropy rounds, and whether writes are also pushed eagerly.
     pub(crate) spreading: Spreading,
     /// The K of `rumor:K`. A rumor is passed to random peers, and stops with probability 1/K at each peer that already
     /// has the write.
-    pub(crate) rumor: Option<u8>,
+    pub(crate) rumor_k: Option<u8>,
     /// Whether rounds are those of textbooks: all nodes start them at the same instants, with random partners.
     pub(crate) is_classic: bool,
 }
@@ -97,22 +97,22 @@ impl Axes {
     pub(crate) fn varies_gossip(&self) -> bool {
         self.intervals.len().max(self.fanouts.len()) > 1
             || !self.topologies.is_empty()
-            || self.methods.iter().any(|it| it.rumor.is_some() || it.is_classic)
+            || self.methods.iter().any(|it| it.rumor_k.is_some() || it.is_classic)
     }
 
     /// Whether the flags ask for more than a comparison of modes, plain strategies and clocks. To limit the
     /// combinations, such a comparison has only one profile, strategy and cluster size by default.
     pub(crate) fn varies_beyond_strategies(&self) -> bool {
         let values_on_other_axes = self.losses.len()
-            + self.downs.len()
-            + self.missed.len()
-            + self.voters.len()
+            + self.failures.len()
+            + self.missed_write_counts.len()
+            + self.voter_counts.len()
             + self.programs.len()
-            + self.mixes.len();
+            + self.workloads.len();
         self.varies_gossip()
             || self.rates.len() > 1
             || values_on_other_axes > 0
-            || self.reads_back()
+            || self.reads_own_write()
             || self.layout.is_some()
     }
 
@@ -120,19 +120,19 @@ impl Axes {
     pub(crate) fn points_upper_bound(&self, config: &CompareConfig) -> usize {
         let lengths = [
             config.links.iter().map(|links| links.nodes.len()).sum(),
-            self.levels.len().max(config.consistency.len()),
+            self.consistencies.len().max(config.consistency.len()),
             self.methods.len().max(config.strategies.len()) + self.programs.len(),
-            self.voters.len(),
+            self.voter_counts.len(),
             self.intervals.len(),
             self.fanouts.len(),
             self.rates.len(),
             self.losses.len(),
-            self.downs.len(),
+            self.failures.len(),
             self.topologies.len(),
             // Each value is measured with a returning node and with a new node.
-            2 * self.missed.len(),
+            2 * self.missed_write_counts.len(),
             self.clocks.len(),
-            self.mixes.len(),
+            self.workloads.len(),
             self.read_at.len(),
         ];
         lengths.into_iter().fold(1, |count: usize, length| count.saturating_mul(length.max(1)))
@@ -140,7 +140,7 @@ impl Axes {
 
     /// Returns all points. An axis that does not affect a point contributes only its first value.
     pub(crate) fn points(&self, config: &CompareConfig) -> Vec<Point> {
-        let levels = values_or_defaults(&self.levels, &config.consistency);
+        let consistencies = values_or_defaults(&self.consistencies, &config.consistency);
         let methods = values_or_defaults(&self.methods, &config.strategies);
         let mut points = Vec::new();
         let profiles_and_sizes = config
@@ -157,16 +157,15 @@ impl Axes {
                 // Voters get strong writes from the log and not by gossip, so strong mode runs with the first method
                 // only.
                 let is_first_method = index == 0;
-                for level in levels
-                    .iter()
-                    .filter(|level| is_first_method || level.mode == Consistency::Eventual)
-                {
+                for consistency in consistencies.iter().filter(|consistency| {
+                    is_first_method || consistency.mode == Consistency::Eventual
+                }) {
                     let (profile, spreading) = (Arc::clone(&links.profile), method.spreading);
                     let configuration =
-                        Configuration { consistency: level.mode, spreading, profile, nodes };
+                        Configuration { consistency: consistency.mode, spreading, profile, nodes };
                     let mut point = Point::new(config, &configuration);
-                    point.conditions.guarantee = level.guarantee;
-                    point.conditions.rumor = method.rumor.filter(|_| !point.is_strong());
+                    point.conditions.guarantee = consistency.guarantee;
+                    point.conditions.rumor = method.rumor_k.filter(|_| !point.is_strong());
                     if method.is_classic && !point.is_strong() {
                         point.conditions.classic = true;
                         // A classic round has one partner, unless `--fanout` says otherwise.
@@ -183,27 +182,28 @@ impl Axes {
     fn expand_other_axes(&self, mut points: Vec<Point>) -> Vec<Point> {
         // Each predicate selects the points that an axis affects.
         let always = |_: &Point| true;
-        let gossips = |point: &Point| !point.is_strong();
-        let uses_our_gossip = |point: &Point| gossips(point) && point.conditions.program.is_none();
+        let is_eventual = |point: &Point| !point.is_strong();
+        let uses_our_gossip =
+            |point: &Point| is_eventual(point) && point.conditions.program.is_none();
         let uses_fanout = |point: &Point| {
             uses_our_gossip(point)
                 && point.conditions.has_fanout(point.configuration.spreading.eager)
         };
-        let uses_voter_count = |point: &Point| point.is_strong() || self.do_all_vote;
+        let uses_voter_count = |point: &Point| point.is_strong() || self.all_nodes_vote;
 
-        expand(&mut points, &self.voters, uses_voter_count, |point, voters| {
+        expand(&mut points, &self.voter_counts, uses_voter_count, |point, voters| {
             point.conditions.voters_wanted = point.is_strong().then_some(voters);
-            if self.do_all_vote {
+            if self.all_nodes_vote {
                 point.configuration.nodes = voters;
             }
         });
-        expand(&mut points, &self.topologies, gossips, |point, topology| {
+        expand(&mut points, &self.topologies, is_eventual, |point, topology| {
             point.conditions.topology = if point.is_strong() { Topology::Mesh } else { topology };
         });
         let joiners = [Joiner::Returning, Joiner::New];
         let absences: Vec<_> = joiners
             .iter()
-            .flat_map(|joiner| self.missed.iter().map(|missed| (*joiner, *missed)))
+            .flat_map(|joiner| self.missed_write_counts.iter().map(|missed| (*joiner, *missed)))
             .collect();
         expand(&mut points, &absences, always, |point, (joiner, missed)| {
             // The joiner is absent during the whole load, so the load is as long as the number of missed writes.
@@ -211,7 +211,7 @@ impl Axes {
             // A new node joins after the cluster has formed, and so does not vote. In unpartitioned strong mode, the
             // node that will leave and return also makes its first join that late. Both kinds then catch up as
             // non-voters from the same voters, so their times can be compared.
-            point.has_late_joiner =
+            point.starts_after_forming =
                 joiner == Joiner::New || point.is_strong() && self.layout.is_none();
         });
         expand(&mut points, &self.intervals, uses_our_gossip, |point, interval| {
@@ -226,16 +226,17 @@ impl Axes {
             point.configuration.profile =
                 Arc::new(point.configuration.profile.with_loss(loss / 100.0));
         });
-        expand(&mut points, &self.downs, always, |point, down| match down {
+        expand(&mut points, &self.failures, always, |point, down| match down {
             Down::Random(count) => point.conditions.down = count,
             Down::Chosen(fault) => point.add_fault(fault),
         });
         expand(&mut points, &self.clocks, uses_our_gossip, |point, clock| point.clock = clock);
-        expand(&mut points, &self.mixes, always, |point, mix| {
+        expand(&mut points, &self.workloads, always, |point, mix| {
             point.conditions.workload = Some(mix)
         });
-        expand(&mut points, &self.read_at, Point::is_strong, |point, place| {
-            point.conditions.read_at = Some(if point.is_strong() { place } else { ReadAt::Local });
+        expand(&mut points, &self.read_at, Point::is_strong, |point, read_at| {
+            point.conditions.read_at =
+                Some(if point.is_strong() { read_at } else { ReadAt::Local });
         });
         for point in &mut points {
             self.set_derived_parameters(point);
@@ -250,15 +251,15 @@ impl Axes {
         // `--read-at non-voter` needs one more node. Every point gets it, so that all rows have the same cluster.
         point.configuration.nodes += usize::from(point.has_non_voter);
         point.zipf_ranks = point.conditions.has_readers().then_some(YCSB_RANKS);
-        point.conditions.reads_back = self.reads_back();
-        if self.reads_back() || point.conditions.has_readers() {
+        point.conditions.reads_back = self.reads_own_write();
+        if self.reads_own_write() || point.conditions.has_readers() {
             // A read tells from the value which write it has found, so all values must differ.
             point.config.value_bytes = point.config.value_bytes.max(VALUE_BYTES_DISTINCT);
         }
         if point.conditions.workload == Some(Mix::Append) {
             point.config.keys = 1;
         }
-        point.has_distinct_keys = self.missed.len() + self.programs.len() > 0;
+        point.has_distinct_keys = self.missed_write_counts.len() + self.programs.len() > 0;
         if !self.programs.is_empty() {
             point.config.keys = point.config.writes;
         }
@@ -267,11 +268,11 @@ impl Axes {
     /// With `--shards`, replaces each point with one for each layout that is compared.
     fn expand_layouts(&self, points: Vec<Point>) -> Vec<Point> {
         let Some(layout) = self.layout else { return points };
-        let shaped = |point: Point| {
+        let with_each_shape = |point: Point| {
             let shapes = Shape::compared(layout, point.configuration.nodes).into_iter();
             shapes.map(move |shape| Point { shape: Some(shape), ..point.clone() })
         };
-        points.into_iter().flat_map(shaped).collect()
+        points.into_iter().flat_map(with_each_shape).collect()
     }
 
     /// Returns the command that repeats the comparison, with only the flags whose names `includes_flag` accepts.
@@ -281,8 +282,8 @@ impl Axes {
         includes_flag: impl Fn(&str) -> bool,
     ) -> String {
         let clocks = if self.clocks == [Clock::default()] { &[][..] } else { &self.clocks };
-        let mut lists = [
-            ("consistency", comma_separated(&self.levels)),
+        let mut axis_flags = [
+            ("consistency", comma_separated(&self.consistencies)),
             ("strategies", comma_separated(&self.methods)),
             (
                 "interval",
@@ -296,12 +297,12 @@ impl Axes {
                 "loss",
                 comma_separated(&self.losses.iter().map(|it| format!("{it}%")).collect::<Vec<_>>()),
             ),
-            ("voters", comma_separated(&self.voters)),
-            ("down", comma_separated(&self.downs)),
+            ("voters", comma_separated(&self.voter_counts)),
+            ("down", comma_separated(&self.failures)),
             ("topology", comma_separated(&self.topologies)),
-            ("missed", comma_separated(&self.missed)),
+            ("missed", comma_separated(&self.missed_write_counts)),
             ("clock", comma_separated(clocks)),
-            ("workload", comma_separated(&self.mixes)),
+            ("workload", comma_separated(&self.workloads)),
             ("read-at", comma_separated(&self.read_at)),
         ];
         // Start from the command of `config`. Where an axis has values, they replace the flag's value in that command.
@@ -310,16 +311,16 @@ impl Axes {
         for (name, value) in
             base_command.split(" --").skip(1).map(|flag| flag.split_once(' ').unwrap_or((flag, "")))
         {
-            let list = lists.iter_mut().find(|(flag, list)| *flag == name && !list.is_empty());
+            let list = axis_flags.iter_mut().find(|(flag, list)| *flag == name && !list.is_empty());
             let value = list.map_or(value.to_owned(), |(_, list)| std::mem::take(list));
-            if includes_flag(name) && !(name == "nodes" && self.do_all_vote) {
+            if includes_flag(name) && !(name == "nodes" && self.all_nodes_vote) {
                 command += format!(" --{name} {value}").trim_end();
             }
         }
         // The loop has emptied the lists that it used. The others belong to flags that the base command lacks.
-        let unused_lists =
-            lists.iter().filter(|(name, list)| !list.is_empty() && includes_flag(name));
-        command.extend(unused_lists.map(|(name, list)| format!(" --{name} {list}")));
+        let remaining_flags =
+            axis_flags.iter().filter(|(name, list)| !list.is_empty() && includes_flag(name));
+        command.extend(remaining_flags.map(|(name, list)| format!(" --{name} {list}")));
         command.extend(
             self.programs.iter().map(|it| format!(" --program {}", quoted(&printable(it)))),
         );
@@ -329,9 +330,10 @@ impl Axes {
 
     /// Whether each client reads its own write back at another node. The guarantees and `--read-at` are measured that
     /// way, unless `--workload` sets the operations.
-    fn reads_back(&self) -> bool {
-        let has_guarantee = self.levels.iter().any(|level| level.guarantee.is_some());
-        self.mixes.is_empty() && (has_guarantee || !self.read_at.is_empty())
+    fn reads_own_write(&self) -> bool {
+        let has_guarantee =
+            self.consistencies.iter().any(|consistency| consistency.guarantee.is_some());
+        self.workloads.is_empty() && (has_guarantee || !self.read_at.is_empty())
     }
 }
 
@@ -380,19 +382,19 @@ fn expand<T: Copy>(
     }
 }
 
-impl From<Consistency> for Level {
+impl From<Consistency> for ConsistencyChoice {
     fn from(mode: Consistency) -> Self {
         Self { mode, guarantee: None }
     }
 }
 
-impl From<Spreading> for Method {
+impl From<Spreading> for GossipMethod {
     fn from(spreading: Spreading) -> Self {
-        Self { spreading, rumor: None, is_classic: false }
+        Self { spreading, rumor_k: None, is_classic: false }
     }
 }
 
-impl FromStr for Level {
+impl FromStr for ConsistencyChoice {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -406,7 +408,7 @@ impl FromStr for Level {
     }
 }
 
-impl FromStr for Method {
+impl FromStr for GossipMethod {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -420,15 +422,15 @@ impl FromStr for Method {
                 .map(Self::from)
                 .map_err(|error| format!("{error}, or with classic- in front, or rumor:K"));
         };
-        let rumor = k.parse().ok().filter(|k| (1..=RUMOR_MAX).contains(k));
+        let rumor_k = k.parse().ok().filter(|k| (1..=RUMOR_MAX).contains(k));
         let spreading = Spreading { eager: true, strategy: Strategy::PushPull };
-        rumor
-            .map(|_| Self { rumor, ..spreading.into() })
+        rumor_k
+            .map(|_| Self { rumor_k, ..spreading.into() })
             .ok_or(format!("the K of rumor:K is from 1 to {RUMOR_MAX}"))
     }
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for ConsistencyChoice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.guarantee {
             Some(guarantee) => guarantee.fmt(f),
@@ -437,9 +439,9 @@ impl fmt::Display for Level {
     }
 }
 
-impl fmt::Display for Method {
+impl fmt::Display for GossipMethod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.rumor {
+        match self.rumor_k {
             Some(k) => write!(f, "rumor:{k}"),
             None if self.is_classic => write!(f, "classic-{}", self.spreading),
             None => self.spreading.fmt(f),

@@ -34,9 +34,9 @@ pub(crate) struct Challenge {
     pub(in crate::lab) latency_ms: u32,
     pub(in crate::lab) has_partitions: bool,
     /// How long the clients issue operations.
-    pub(in crate::lab) load: Duration,
+    pub(in crate::lab) load_duration: Duration,
     /// The pause between the load and the final read of each node.
-    pub(in crate::lab) recovery: Duration,
+    pub(in crate::lab) pause_before_final_read: Duration,
     /// The efficiency limits, which only 3d and 3e have.
     pub(in crate::lab) limits: Option<Limits>,
 }
@@ -57,8 +57,8 @@ const BASIC_EXERCISE: Challenge = Challenge {
     rate: 10,
     latency_ms: 0,
     has_partitions: false,
-    load: Duration::from_secs(20),
-    recovery: Duration::from_secs(10),
+    load_duration: Duration::from_secs(20),
+    pause_before_final_read: Duration::from_secs(10),
     limits: None,
 };
 
@@ -87,11 +87,13 @@ const ALL: [Challenge; 5] = [
 impl Challenge {
     /// Returns how long grading one program takes, excluding process start-up.
     pub(crate) fn duration(&self) -> Duration {
-        self.load + self.recovery + self.second_run().map_or(Duration::ZERO, |it| it.duration())
+        self.load_duration
+            + self.pause_before_final_read
+            + self.run_with_partitions().map_or(Duration::ZERO, |it| it.duration())
     }
 
     /// Returns the additional run of an exercise with limits, which checks that the solution still survives partitions.
-    pub(in crate::lab) fn second_run(&self) -> Option<Self> {
+    pub(in crate::lab) fn run_with_partitions(&self) -> Option<Self> {
         self.limits.map(|_| Self { has_partitions: true, limits: None, ..*self })
     }
 
@@ -129,12 +131,13 @@ mod tests {
     #[test]
     fn links_are_cut_in_3c_and_in_second_runs_and_heal_as_the_load_ends() {
         assert_eq!(ALL.map(|it| it.duration().as_secs()), [30, 30, 30, 60, 60]);
-        for second in ALL.iter().filter_map(Challenge::second_run) {
-            assert_eq!(second.profile().quiet_from(), Some(second.load), "{second}");
+        for second in ALL.iter().filter_map(Challenge::run_with_partitions) {
+            assert_eq!(second.profile().quiet_from(), Some(second.load_duration), "{second}");
         }
         for challenge in ALL {
             let profile = challenge.profile();
-            let healed = if challenge.name == "3c" { challenge.load } else { Duration::ZERO };
+            let healed =
+                if challenge.name == "3c" { challenge.load_duration } else { Duration::ZERO };
             assert_eq!(profile.quiet_from(), Some(healed), "{challenge}");
             let latency = Duration::from_millis(challenge.latency_ms.into());
             assert_eq!(profile.default_link().latency, latency, "{challenge}");

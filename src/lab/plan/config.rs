@@ -207,14 +207,15 @@ impl CompareConfig {
     /// defaults.
     fn nodes_flag(&self) -> String {
         let profile_size = |links: &Links| links.profile.nodes().map(|nodes| vec![nodes]);
-        let with_default_sizes =
+        let profile_with_default_sizes =
             self.links.iter().find(|links| profile_size(links).as_ref() != Some(&links.nodes));
         let first_sizes = self.links.first().map_or(&[][..], |links| &links.nodes);
         if self.links.iter().all(|links| links.nodes == first_sizes) {
             format!(" --nodes {}", comma_separated(first_sizes))
         } else {
-            let quick = with_default_sizes.is_some_and(|links| links.nodes == NODES_QUICK);
-            if quick { " --quick".to_owned() } else { String::new() }
+            let is_quick =
+                profile_with_default_sizes.is_some_and(|links| links.nodes == NODES_QUICK);
+            if is_quick { " --quick".to_owned() } else { String::new() }
         }
     }
 }

@@ -15,7 +15,7 @@ const EVENT_TIME_MAX: Duration = Duration::from_secs(60);
 /// and of each partition's first occurrence. Times after `EVENT_TIME_MAX` are ignored.
 pub(crate) fn writes_through_faults(config: &CompareConfig, axes: &Axes) -> usize {
     let profiles = || config.links.iter().map(|links| &links.profile);
-    let faults_from_flags = axes.downs.iter().filter_map(|down| match down {
+    let faults_from_flags = axes.failures.iter().filter_map(|down| match down {
         Down::Chosen(fault) => Some(fault),
         Down::Random(_) => None,
     });

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::lab::plan::workload::{PlannedWrite, Workload};
 
 /// The bytes that each operation of [`Mix::Append`] appends.
-pub(in crate::lab) const APPENDED: &[u8] = b"0123456789";
+pub(in crate::lab) const APPENDED_BYTES: &[u8] = b"0123456789";
 
 /// YCSB's skew.
 const ZIPF_EXPONENT: f64 = 0.99;
@@ -60,16 +60,16 @@ impl Mix {
     }
 
     /// Turns the planned `SET`s of a workload into this mix's operations. Returns `[writes, reads]`, each in order of
-    /// time and numbered from 0. `ranks` is as in `Zipf::new`.
+    /// time and numbered from 0. `rank_count` is as in `Zipf::new`.
     ///
     /// The share of reads is exact, so that all runs have the same number of writes.
     pub(in crate::lab) fn plan_operations(
         self,
         workload: &Workload,
-        ranks: Option<f64>,
+        rank_count: Option<f64>,
     ) -> [Vec<PlannedWrite>; 2] {
         let mut rng = fastrand::Rng::with_seed(workload.seed).fork();
-        let (zipf, mut writes) = (Zipf::new(workload.keys, ranks), workload.plan());
+        let (zipf, mut writes) = (Zipf::new(workload.keys, rank_count), workload.plan());
         for operation in &mut writes {
             match self {
                 // One node appends to one key.
@@ -103,21 +103,21 @@ pub(crate) struct Zipf {
 }
 
 impl Zipf {
-    /// Creates a distribution that hashes `ranks` ranks onto the keys. With `None` each key has one rank, as in reports
+    /// Creates a distribution that hashes `rank_count` ranks onto the keys. With `None` each key has one rank, as in reports
     /// before format version 8.
-    pub(crate) fn new(keys: usize, ranks: Option<f64>) -> Self {
+    pub(crate) fn new(keys: usize, rank_count: Option<f64>) -> Self {
         let weight = |rank: usize| (rank as f64).powf(-ZIPF_EXPONENT);
         let mut weights = Vec::from_iter((1..=keys).map(weight));
-        if let Some(ranks) = ranks {
+        if let Some(rank_count) = rank_count {
             // Hash only the first ranks. The others are so many and weigh so little that each key gets an equal share
             // of their total, which an integral approximates.
-            let hashed = keys.max(HASHED_RANKS_MIN);
+            let hashed_rank_count = keys.max(HASHED_RANKS_MIN);
             let integral =
                 |rank: f64| (rank + 0.5).powf(1.0 - ZIPF_EXPONENT) / (1.0 - ZIPF_EXPONENT);
-            weights.fill((integral(ranks) - integral(hashed as f64)) / keys as f64);
+            weights.fill((integral(rank_count) - integral(hashed_rank_count as f64)) / keys as f64);
             // A generator with a fixed seed serves as the hash from ranks to keys.
             let mut hash = fastrand::Rng::with_seed(0);
-            (1..=hashed).for_each(|rank| weights[hash.usize(..keys)] += weight(rank));
+            (1..=hashed_rank_count).for_each(|rank| weights[hash.usize(..keys)] += weight(rank));
         }
         (1..keys).for_each(|key| weights[key] += weights[key - 1]);
         Self { cumulative_weights: weights }

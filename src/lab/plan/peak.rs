@@ -123,11 +123,11 @@ impl Load {
     }
 
     /// Returns the pipelines that clients repeat during the load.
-    pub(in crate::lab) fn sequence(&self, routes: &Routes, workload: Mix) -> Vec<Pipeline> {
-        let (keys, mut rng) =
+    pub(in crate::lab) fn load_pipelines(&self, routes: &Routes, workload: Mix) -> Vec<Pipeline> {
+        let (zipf, mut rng) =
             (Zipf::new(self.keys, Some(YCSB_RANKS)), fastrand::Rng::with_seed(self.seed).fork());
         let length = self.requests.min(SEQUENCE_BYTES_MAX / self.value_bytes.max(1));
-        let draw = || (keys.sample(&mut rng), rng.f64() < workload.read_share());
+        let draw = || (zipf.sample(&mut rng), rng.f64() < workload.read_share());
         self.encode(routes, iter::repeat_with(draw).take(length))
     }
 
@@ -143,11 +143,11 @@ impl Load {
         let requests_per_pipeline =
             (PIPELINE_BYTES_MAX / self.value_bytes.max(1)).clamp(1, PIPELINE_REQUESTS_MAX);
         let (mut rng, mut value) = (fastrand::Rng::with_seed(self.seed), vec![0; self.value_bytes]);
-        let (mut pipelines, mut unfinished) = (Vec::new(), BTreeMap::<_, Pipeline>::new());
+        let (mut pipelines, mut unfilled_by_node) = (Vec::new(), BTreeMap::<_, Pipeline>::new());
         for (key, is_read) in requests {
             let key = format!("key:{key}");
             let node = routes.random_replica(&key, &mut rng);
-            let pipeline = unfinished.entry(node).or_default();
+            let pipeline = unfilled_by_node.entry(node).or_default();
             pipeline.node = node;
             if is_read {
                 pipeline.bytes.extend(redis::Cmd::get(&key).get_packed_command());
@@ -162,10 +162,10 @@ impl Load {
                 pipeline.writes += 1;
             }
             if pipeline.reads + pipeline.writes == requests_per_pipeline {
-                pipelines.extend(unfinished.remove(&node));
+                pipelines.extend(unfilled_by_node.remove(&node));
             }
         }
-        pipelines.extend(unfinished.into_values());
+        pipelines.extend(unfilled_by_node.into_values());
         pipelines
     }
 }
@@ -202,7 +202,7 @@ mod tests {
         let routes =
             Routes { layout: Layout::new(2, 2).ok(), replicas: vec![vec![0, 1], vec![1, 2]] };
         let (mut requests, mut writes) = ([0; 3], 0);
-        for pipeline in load.sequence(&routes, Mix::YcsbB) {
+        for pipeline in load.load_pipelines(&routes, Mix::YcsbB) {
             let text = String::from_utf8_lossy(&pipeline.bytes);
             let counts = ["GET", "SET"].map(|it| text.matches(it).count());
             assert_eq!(counts, [pipeline.reads, pipeline.writes]);

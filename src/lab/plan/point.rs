@@ -25,7 +25,7 @@ use crate::protocol::profile::topology::{Graph, Topology};
 use crate::text::printable;
 
 /// The profile name that stands for an attached cluster's own network.
-pub(in crate::lab) const ATTACHED: &str = "attached";
+pub(in crate::lab) const ATTACHED_PROFILE_NAME: &str = "attached";
 
 /// One experiment.
 #[derive(Debug, Clone)]
@@ -46,7 +46,7 @@ pub(crate) struct Point {
     pub(in crate::lab) has_non_voter: bool,
     /// Whether the last node joins after the others have formed the cluster. In an unpartitioned cluster it then does
     /// not vote.
-    pub(in crate::lab) has_late_joiner: bool,
+    pub(in crate::lab) starts_after_forming: bool,
     /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
     /// the start. In an attached run, the user causes the failure.
     pub(in crate::lab) failing_node_has_clients: bool,
@@ -93,10 +93,10 @@ pub(crate) struct Conditions {
 impl Conditions {
     /// Returns these conditions as release 0.4.0 stored them, to find matching rows in its reports. That release wrote
     /// a failure of node 0 as `primary`.
-    pub(in crate::lab) fn as_of_0_4(&self) -> Self {
+    pub(in crate::lab) fn as_stored_by_0_4(&self) -> Self {
         let in_old_notation =
             |fault: Fault| Fault { node: fault.node.filter(|node| *node > 0), ..fault }.to_string();
-        let faults: Vec<_> = self.chosen_faults().into_iter().map(in_old_notation).collect();
+        let faults: Vec<_> = self.scheduled_faults().into_iter().map(in_old_notation).collect();
         Self { faults: self.faults.as_ref().map(|_| faults.join(" ")), ..self.clone() }
     }
 
@@ -111,7 +111,7 @@ impl Conditions {
     }
 
     /// Whether the experiment measures reads, so that unanswered reads make its row incomplete.
-    pub(in crate::lab) fn counts_reads(&self) -> bool {
+    pub(in crate::lab) fn reports_read_metrics(&self) -> bool {
         self.has_readers() || self.read_at.is_some()
     }
 
@@ -122,7 +122,7 @@ impl Conditions {
     }
 
     /// Parses the scheduled node failures in `faults`.
-    pub(crate) fn chosen_faults(&self) -> Vec<Fault> {
+    pub(crate) fn scheduled_faults(&self) -> Vec<Fault> {
         self.faults.iter().flat_map(|all| all.split(' ')).filter_map(|it| it.parse().ok()).collect()
     }
 }
@@ -161,7 +161,7 @@ impl Point {
             shape: None,
             has_distinct_keys: false,
             has_non_voter: false,
-            has_late_joiner: false,
+            starts_after_forming: false,
             failing_node_has_clients: false,
             zipf_ranks: None,
             conditions: Conditions { topology, ..Conditions::default() },
@@ -187,7 +187,7 @@ impl Point {
 
     /// Whether this is a run on an attached cluster in which the user makes a node fail.
     pub(in crate::lab) fn has_manual_failure(&self) -> bool {
-        self.failing_node_has_clients && self.configuration.profile.name() == ATTACHED
+        self.failing_node_has_clients && self.configuration.profile.name() == ATTACHED_PROFILE_NAME
     }
 
     pub(crate) fn is_strong(&self) -> bool {
@@ -200,25 +200,25 @@ impl Point {
     }
 
     /// Returns the number of nodes that bootstrap the cluster, which excludes a late joiner.
-    pub(in crate::lab) fn initial_nodes(&self) -> usize {
-        self.configuration.nodes - usize::from(self.has_late_joiner)
+    pub(in crate::lab) fn initial_node_count(&self) -> usize {
+        self.configuration.nodes - usize::from(self.starts_after_forming)
     }
 
     /// Returns the number of voters that the cluster is asked to have in strong mode.
-    pub(in crate::lab) fn voters(&self) -> usize {
-        self.voter_candidates().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
+    pub(in crate::lab) fn voter_count(&self) -> usize {
+        self.voter_candidate_count().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
     }
 
     /// Returns how many of the initial nodes may vote.
-    pub(crate) fn voter_candidates(&self) -> usize {
-        self.initial_nodes() - usize::from(self.has_non_voter)
+    pub(crate) fn voter_candidate_count(&self) -> usize {
+        self.initial_node_count() - usize::from(self.has_non_voter)
     }
 
     /// Whether the experiment reads at a backup but has none. That is so with fewer than three voters, because an even
     /// number of voters is rounded down.
     pub(crate) fn lacks_backup(&self) -> bool {
         self.conditions.read_at == Some(ReadAt::Backup)
-            && self.layout().map_or(self.voters(), Layout::replicas) < 3
+            && self.layout().map_or(self.voter_count(), Layout::replicas) < 3
     }
 
     /// Returns which nodes gossip with each other, or `None` for a full mesh.
@@ -241,7 +241,7 @@ impl Point {
     }
 
     /// Whether unacknowledged writes are expected, because writes need other nodes and some nodes become unreachable.
-    pub(in crate::lab) fn may_refuse(&self) -> bool {
+    pub(in crate::lab) fn expects_refusals(&self) -> bool {
         let writes_need_other_nodes = self.is_strong()
             || self.layout().is_some()
             || self.conditions.guarantee == Some(Guarantee::Majority);

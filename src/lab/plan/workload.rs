@@ -94,17 +94,17 @@ impl Workload {
     /// Returns the value of write `index`: its number, followed by random printable characters, so that a compressor
     /// can barely shorten it.
     pub fn value(&self, index: usize) -> Vec<u8> {
-        crate::server::rpc::probe::value(self.seed, index, self.value_bytes)
+        crate::server::rpc::probe::value_of_write(self.seed, index, self.value_bytes)
     }
 
     /// Returns the writes' issue times, sorted.
     fn issue_times(&self, rng: &mut fastrand::Rng) -> Vec<Duration> {
-        let length = u64::try_from(self.length().as_nanos()).unwrap_or(u64::MAX).max(1);
+        let length_nanos = u64::try_from(self.length().as_nanos()).unwrap_or(u64::MAX).max(1);
         let mut issue_times: Vec<u64> = match self.arrivals {
-            Arrivals::Poisson => (0..self.writes).map(|_| rng.u64(..length)).collect(),
+            Arrivals::Poisson => (0..self.writes).map(|_| rng.u64(..length_nanos)).collect(),
             Arrivals::Even => (0..self.writes as u128)
                 // Each write lies in the middle of its own step: at (index + 1/2) / writes of the length.
-                .map(|index| u128::from(length) * (2 * index + 1) / (2 * self.writes as u128))
+                .map(|index| u128::from(length_nanos) * (2 * index + 1) / (2 * self.writes as u128))
                 .map(|instant| u64::try_from(instant).expect("below the length"))
                 .collect(),
         };

@@ -21,9 +21,9 @@ use crate::lab::format::listed;
 use crate::lab::summary::lists::{NODES_DOWN, Parameter};
 use crate::lab::summary::row::Row;
 
-/// The questions whose tables have columns of their own. They take precedence over `GENERAL`, and a report includes the
+/// The questions whose tables have columns of their own. They take precedence over `GENERAL_QUESTIONS`, and a report includes the
 /// table of each one that has rows.
-const SPECIFIC: [&Question; 5] = [
+const SPECIFIC_QUESTIONS: [&Question; 5] = [
     &reads::QUESTION,
     &operations::QUESTION,
     &voters::QUESTION,
@@ -32,14 +32,14 @@ const SPECIFIC: [&Question; 5] = [
 ];
 
 /// The questions whose tables appear only if the report answers them, or has no other table.
-const GENERAL: [&Question; 4] =
+const GENERAL_QUESTIONS: [&Question; 4] =
     [&layouts::QUESTION, &clocks::QUESTION, &modes::QUESTION, &pictures::QUESTION];
 
 const NO_RANKING_ANSWER: &str = "too much varies, so nothing is ranked.";
 
 /// If no question fits and there are two user-varied parameters, the answer has one sentence on each. A sentence with
 /// more words than this is omitted, since the table has the figures.
-const WORDS_MAX: usize = 30;
+const RATIO_SENTENCE_WORDS_MAX: usize = 30;
 
 /// A report's answer, with its tables and charts.
 pub(in crate::lab) struct Findings<'a> {
@@ -56,33 +56,34 @@ impl<'a> Findings<'a> {
         let all_rows = Vec::from_iter(rows);
         let mut user_varied = Parameter::varied_in(&all_rows);
         user_varied.retain(|parameter| parameter.headline_value(&all_rows).is_none());
-        let studies = SPECIFIC.into_iter().chain(GENERAL).filter_map(Question::study);
+        let studies =
+            SPECIFIC_QUESTIONS.into_iter().chain(GENERAL_QUESTIONS).filter_map(Question::study);
         // A question's study fits the rows if it compares every user-varied parameter, and its answer would use every
         // row.
-        let mut fitting = studies.filter(|study| {
+        let mut fitting_studies = studies.filter(|study| {
             user_varied.iter().all(|parameter| study.compares(*parameter, &all_rows))
                 && all_rows.iter().all(|row| {
                     is_quorumor_without_guarantee(row) && (study.topic.includes_row)(row, &all_rows)
                 })
         });
         let try_answer = |study: &Study| Some((study.topic, study.answer_text(&all_rows)?));
-        let named = name.and_then(Question::named);
+        let named_question = name.and_then(Question::by_name);
         let is_attached = all_rows.iter().any(|it| it.runs[0].is_attached());
         // Three questions have a separate study for measurements of a running cluster (`--attach`).
         let study = match name.filter(|_| is_attached) {
             Some("gossip") => Some(&gossip::ATTACHED),
             Some("pictures") => Some(&pictures::ATTACHED),
             Some("failover") => Some(&failover::ATTACHED),
-            _ => named.and_then(Question::study),
+            _ => named_question.and_then(Question::study),
         };
-        let answered = study.and_then(try_answer);
-        let unanswerable = named.filter(|_| answered.is_none());
+        let named_answer = study.and_then(try_answer);
+        let unanswered_question = named_question.filter(|_| named_answer.is_none());
         let mut sentences = Vec::from_iter(
-            unanswerable.map(|it| format!("these rows cannot answer `{}`.", it.name)),
+            unanswered_question.map(|it| format!("these rows cannot answer `{}`.", it.name)),
         );
-        let answered = answered.or_else(|| fitting.find_map(try_answer));
-        let views = collect_views(answered.as_ref().map(|(topic, _)| *topic), &all_rows);
-        sentences.push(match answered {
+        let topic_and_answer = named_answer.or_else(|| fitting_studies.find_map(try_answer));
+        let views = collect_views(topic_and_answer.as_ref().map(|(topic, _)| *topic), &all_rows);
+        sentences.push(match topic_and_answer {
             Some((_, answer)) => answer,
             None => ratio_text(&user_varied, &all_rows),
         });
@@ -98,37 +99,37 @@ impl Study {
     /// if the rows have exactly the two that `compare` measures by default.
     fn compares(&self, parameter: Parameter, rows: &[&Row]) -> bool {
         let needs_default_pair = matches!(parameter, Parameter::Mode | Parameter::Strategy);
-        self.compared.contains(&parameter)
+        self.compared_parameters.contains(&parameter)
             && (!needs_default_pair || parameter.headline_value(rows).is_some())
     }
 
     /// Returns the study's answer, prefixed by the values of the fixed parameters. Returns `None` if the rows cannot
     /// answer it.
-    fn answer_text(&self, all: &[&Row]) -> Option<String> {
-        let mut selected = all.to_vec();
-        selected.retain(|row| {
-            is_quorumor_without_guarantee(row) && (self.topic.includes_row)(row, all)
+    fn answer_text(&self, all_rows: &[&Row]) -> Option<String> {
+        let mut topic_rows = all_rows.to_vec();
+        topic_rows.retain(|row| {
+            is_quorumor_without_guarantee(row) && (self.topic.includes_row)(row, all_rows)
         });
-        let is_compared = |parameter: Parameter| self.compares(parameter, &selected);
-        let (scope, rows) = fix_other_parameters(selected.clone(), is_compared);
+        let is_compared = |parameter: Parameter| self.compares(parameter, &topic_rows);
+        let (fixed_phrase, rows) = fix_other_parameters(topic_rows.clone(), is_compared);
         if rows.is_empty() {
             return None;
         }
-        let mut sentences = vec![paragraph(&scope, (self.answer)(&rows)?)];
+        let mut sentences = vec![paragraph(&fixed_phrase, (self.answer)(&rows)?)];
         // The main answer has fixed each user-varied parameter that it does not compare at its last value. Add one
         // sentence for the first value: with `--nodes 4,8`, a sentence that begins "with 4 nodes".
-        for parameter in Parameter::varied_in(&selected) {
-            if is_compared(parameter) || parameter.headline_value(&selected).is_some() {
+        for parameter in Parameter::varied_in(&topic_rows) {
+            if is_compared(parameter) || parameter.headline_value(&topic_rows).is_some() {
                 continue;
             }
             let (_, mut rows) =
-                fix_other_parameters(selected.clone(), |it| it == parameter || is_compared(it));
-            let [first, _, ..] = &parameter.values(&rows)[..] else { continue };
-            rows.retain(|row| parameter.value(row).is_none_or(|it| it == *first));
+                fix_other_parameters(topic_rows.clone(), |it| it == parameter || is_compared(it));
+            let [first_value, _, ..] = &parameter.values(&rows)[..] else { continue };
+            rows.retain(|row| parameter.value(row).is_none_or(|it| it == *first_value));
             let preposition = if parameter == Parameter::Profile { "on" } else { "with" };
             let Some(mut answer) = (self.answer)(&rows) else { continue };
             answer.truncate(1);
-            sentences.push(paragraph(&format!("{preposition} {first}"), answer));
+            sentences.push(paragraph(&format!("{preposition} {first_value}"), answer));
         }
         Some(sentences.join(" "))
     }
@@ -136,18 +137,24 @@ impl Study {
 
 /// Returns the answer for rows that fit no question. For each user-varied parameter, it gives the ratio of the worst
 /// row to the best. If no parameter is user-varied, it compares the modes. If more than two are, it ranks nothing.
-fn ratio_text(user_varied: &[Parameter], all: &[&Row]) -> String {
-    let ratio = |parameter: Parameter, sentences_max| {
-        let (scope, rows) = fix_other_parameters(all.to_vec(), |it| it == parameter);
-        paragraph(&scope, sweep::answer(parameter, &rows).into_iter().take(sentences_max).collect())
+fn ratio_text(user_varied: &[Parameter], all_rows: &[&Row]) -> String {
+    let ratio_paragraph = |parameter: Parameter, sentences_max| {
+        let (fixed_phrase, rows) = fix_other_parameters(all_rows.to_vec(), |it| it == parameter);
+        paragraph(
+            &fixed_phrase,
+            sweep::answer(parameter, &rows).into_iter().take(sentences_max).collect(),
+        )
     };
     match user_varied {
-        [] | [_] => ratio(user_varied.first().copied().unwrap_or(Parameter::Mode), usize::MAX),
+        [] | [_] => {
+            ratio_paragraph(user_varied.first().copied().unwrap_or(Parameter::Mode), usize::MAX)
+        }
         [_, _] => {
-            let both = user_varied.iter().map(|parameter| ratio(*parameter, 1));
-            let short =
-                both.filter(|text| (1..=WORDS_MAX).contains(&text.split_whitespace().count()));
-            let joined = short.reduce(|one, other| format!("{one} {other}"));
+            let both = user_varied.iter().map(|parameter| ratio_paragraph(*parameter, 1));
+            let short_sentences = both.filter(|text| {
+                (1..=RATIO_SENTENCE_WORDS_MAX).contains(&text.split_whitespace().count())
+            });
+            let joined = short_sentences.reduce(|one, other| format!("{one} {other}"));
             joined.unwrap_or(NO_RANKING_ANSWER.to_owned())
         }
         _ => NO_RANKING_ANSWER.to_owned(),
@@ -166,7 +173,7 @@ fn fix_other_parameters(
     mut rows: Vec<&Row>,
     is_compared: impl Fn(Parameter) -> bool,
 ) -> (String, Vec<&Row>) {
-    let (mut parts, mut others) = (Vec::new(), Vec::new());
+    let (mut phrases, mut other_values) = (Vec::new(), Vec::new());
     for parameter in Parameter::varied_in(&rows).into_iter().filter(|it| !is_compared(*it)) {
         // The headline mode is eventual. But an answer that compares numbers of failed nodes uses strong mode, where
         // failures matter more because it needs a majority.
@@ -180,37 +187,39 @@ fn fix_other_parameters(
         match parameter {
             // The default strategy goes without saying.
             Parameter::Strategy if headline.is_some() => {}
-            Parameter::Profile => parts.insert(0, format!("on {value}")),
-            Parameter::Mode => parts.push(format!("in {value} mode")),
-            _ => others.push(value),
+            Parameter::Profile => phrases.insert(0, format!("on {value}")),
+            Parameter::Mode => phrases.push(format!("in {value} mode")),
+            _ => other_values.push(value),
         }
     }
-    parts.extend((!others.is_empty()).then(|| format!("with {}", listed(others, "and"))));
-    (parts.join(" "), rows)
+    phrases.extend(
+        (!other_values.is_empty()).then(|| format!("with {}", listed(other_values, "and"))),
+    );
+    (phrases.join(" "), rows)
 }
 
-/// Returns the views of the `answered` topic, followed by those of every other specific topic that has rows. If there
+/// Returns the views of the `answered_topic` topic, followed by those of every other specific topic that has rows. If there
 /// are none, returns those of the first general topic that has rows.
-fn collect_views<'a>(answered: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
+fn collect_views<'a>(answered_topic: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
     let topic = |question: &Question| question.study().map(|study| study.topic);
-    let specific = SPECIFIC.into_iter().filter_map(topic).chain(topics::all(rows));
-    let mut all = Vec::<View<'_>>::new();
-    for topic in answered.into_iter().chain(specific) {
-        if !all.iter().any(|it| it.topic.duplicates(&topic)) {
-            all.extend(View::all(topic, rows));
+    let specific = SPECIFIC_QUESTIONS.into_iter().filter_map(topic).chain(topics::all(rows));
+    let mut views = Vec::<View<'_>>::new();
+    for topic in answered_topic.into_iter().chain(specific) {
+        if !views.iter().any(|it| it.topic.duplicates(&topic)) {
+            views.extend(View::all(topic, rows));
         }
     }
-    for topic in GENERAL.into_iter().filter_map(topic).chain([topics::FALLBACK]) {
-        if all.is_empty() {
-            all = View::all(topic, rows);
+    for topic in GENERAL_QUESTIONS.into_iter().filter_map(topic).chain([topics::FALLBACK]) {
+        if views.is_empty() {
+            views = View::all(topic, rows);
         }
     }
-    all
+    views
 }
 
 impl View<'_> {
     /// Whether the report's general tables already show this view's columns.
-    pub(in crate::lab) fn is_general(&self) -> bool {
+    pub(in crate::lab) fn is_in_general_tables(&self) -> bool {
         [modes::QUESTION.title(), layouts::QUESTION.title()].contains(&self.topic.title)
     }
 }

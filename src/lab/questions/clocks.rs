@@ -3,7 +3,7 @@
 
 use super::view::{Plot, Topic};
 use super::{Attach, Experiment, Question, Study};
-use crate::lab::summary::criteria::OLDER_WON;
+use crate::lab::summary::criteria::OLDER_WON_SHARE;
 use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::ranking::beats;
 use crate::lab::summary::row::Row;
@@ -13,13 +13,13 @@ use crate::protocol::clock::Clock;
 pub(super) const QUESTION: Question = Question {
     name: "clocks",
     default_flags: "--clock=lamport,hybrid --profiles=split --keys=50 --consistency=eventual --strategies=eager+push-pull",
-    attach: Attach::Never {
-        why: "a node chooses its clock when it starts",
+    attach: Attach::Unsupported {
+        reason: "a node chooses its clock when it starts",
         replay_flags: "--strategies push-pull",
     },
     experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        compared: &[Parameter::Clock],
+        compared_parameters: &[Parameter::Clock],
         answer,
     }),
 };
@@ -31,7 +31,7 @@ const DIFFERENCE_MIN: u64 = 5;
 const TOPIC: Topic = Topic {
     title: "Does the later write win?",
     includes_row: |row, all| all.iter().any(|it| it.totals.clock != row.totals.clock),
-    columns: |_| &[OLDER_WON],
+    columns: |_| &[OLDER_WON_SHARE],
     plot: Plot::Bars,
     note: "An overwrite begins after another write to its key was acknowledged. The older write wins if it has the \
         higher stamp, which takes a node that has not seen it, as in a partition.",
@@ -43,22 +43,24 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let row_for = |clock| rows.iter().copied().find(|it| it.totals.clock == clock);
     let (lamport, hybrid) = (row_for(Clock::Lamport)?, row_for(Clock::Hybrid)?);
     let older_won = |row: &Row| row.totals.inversions.map_or(0, |it| it.older_won);
-    let conclusion = match OLDER_WON.value(lamport).zip(OLDER_WON.value(hybrid)) {
+    let conclusion = match OLDER_WON_SHARE.value(lamport).zip(OLDER_WON_SHARE.value(hybrid)) {
         None => return Some(vec!["no key was overwritten: lower --keys.".to_owned()]),
         Some((0.0, 0.0)) => "the clock made no difference.",
         _ if older_won(lamport).abs_diff(older_won(hybrid)) < DIFFERENCE_MIN => {
             "that is no clear difference."
         }
-        _ if beats(OLDER_WON, hybrid, lamport) => {
+        _ if beats(OLDER_WON_SHARE, hybrid, lamport) => {
             "hybrid clocks followed real time better, helped by the one wall clock that these nodes share."
         }
-        _ if beats(OLDER_WON, lamport, hybrid) => "Lamport clocks followed real time better here.",
+        _ if beats(OLDER_WON_SHARE, lamport, hybrid) => {
+            "Lamport clocks followed real time better here."
+        }
         _ => "that is no clear difference.",
     };
     let percentages = format!(
         "the older write won {} of the overwrites with Lamport clocks, and {} with hybrid clocks.",
-        OLDER_WON.formatted(lamport),
-        OLDER_WON.formatted(hybrid)
+        OLDER_WON_SHARE.formatted(lamport),
+        OLDER_WON_SHARE.formatted(hybrid)
     );
     Some(vec![percentages, conclusion.to_owned()])
 }

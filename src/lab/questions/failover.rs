@@ -20,13 +20,13 @@ use crate::text::{counted, printable};
 pub(super) const QUESTION: Question = Question {
     name: "failover",
     default_flags: "--down=0,primary@1s --strategies=eager+push-pull,push-pull",
-    attach: Attach::With {
+    attach: Attach::Supported {
         default_flags: "--writes=2000 --rate=50 --runs=1",
         is_unattended: false,
     },
     experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        compared: &[Parameter::Mode, Parameter::Strategy, NODES_DOWN],
+        compared_parameters: &[Parameter::Mode, Parameter::Strategy, NODES_DOWN],
         answer,
     }),
 };
@@ -54,7 +54,7 @@ pub(super) const ATTACHED: Study = Study {
         note: "The times are those of the peers that stayed. Writes at the failed machine are not counted.",
         ..TOPIC
     },
-    compared: &[],
+    compared_parameters: &[],
     answer: attached_answer,
 };
 
@@ -103,7 +103,7 @@ fn attached_answer(rows: &[&Row]) -> Option<Vec<String>> {
 
 /// Describes the effect of the most harmful fault among `rows`, in one sentence.
 fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
-    let (faulty, others): (Vec<&Row>, Vec<_>) =
+    let (rows_with_faults, other_rows): (Vec<&Row>, Vec<_>) =
         rows.iter().partition(|it| it.totals.conditions.faults.is_some());
     // The tuples compare in this order: a lost write is worse than any wait.
     let severity = |row: &Row| {
@@ -114,16 +114,18 @@ fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
             LONGEST_WAIT.value(row),
         )
     };
-    let row = faulty.into_iter().reduce(|a, b| if severity(b) > severity(a) { b } else { a })?;
+    let row = rows_with_faults
+        .into_iter()
+        .reduce(|a, b| if severity(b) > severity(a) { b } else { a })?;
     let failed_nodes =
-        row.totals.conditions.chosen_faults().into_iter().map(|fault| match fault.node {
+        row.totals.conditions.scheduled_faults().into_iter().map(|fault| match fault.node {
             Some(node) => format!("n{}", node.saturating_add(1)),
             None if row.is_strong() => "the primary".to_owned(),
             None => "a node".to_owned(),
         });
     let wait = LONGEST_WAIT.formatted(row);
     // A row without any failure shows how long writers usually wait.
-    let effect = match others.iter().find(|it| it.totals.conditions.down == 0) {
+    let effect = match other_rows.iter().find(|it| it.totals.conditions.down == 0) {
         _ if row.unacknowledged_writes() > 0 => {
             format!("left {} unacknowledged", counted(row.unacknowledged_writes(), "write"))
         }
@@ -133,7 +135,7 @@ fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
         Some(_) => "made no writer wait longer than usual".to_owned(),
         None => format!("left writes waiting {wait} at most"),
     };
-    let lost = match (row.sum_over_runs(|it| it.lost), stranded_writes(row)) {
+    let loss_clause = match (row.sum_over_runs(|it| it.lost), stranded_writes(row)) {
         (0, Some(count @ 1..)) => {
             format!(", but left {} only at the dead node", counted(count, "acknowledged write"))
         }
@@ -148,5 +150,5 @@ fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
     } else {
         "with rounds alone".to_owned()
     };
-    Some(format!("{mode}, losing {} {effect}{lost}.", listed(failed_nodes, "and")))
+    Some(format!("{mode}, losing {} {effect}{loss_clause}.", listed(failed_nodes, "and")))
 }

@@ -14,13 +14,13 @@ use crate::lab::summary::sweep::Swept;
 pub(super) const QUESTION: Question = Question {
     name: "gossip",
     default_flags: "--simulate --profiles=lan --nodes=4,16,64,256 --consistency=eventual --strategies=eager+push-pull,push-pull --writes=100 --rate=50",
-    attach: Attach::With {
+    attach: Attach::Supported {
         default_flags: "--strategies=eager+push-pull,push-pull --interval=50ms,200ms,800ms --writes=100 --rate=25 --runs=1",
         is_unattended: true,
     },
     experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        compared: &[Parameter::Strategy, CLUSTER_SIZE],
+        compared_parameters: &[Parameter::Strategy, CLUSTER_SIZE],
         answer: |rows| answer(rows, Swept::Nodes),
     }),
 };
@@ -32,7 +32,7 @@ pub(super) const ATTACHED: Study = Study {
         plot: Plot::Curves(Swept::Interval, &[TIME_TO_ALL, MESSAGES_PER_WRITE]),
         ..TOPIC
     },
-    compared: &[Parameter::Strategy, Parameter::Number(Swept::Interval)],
+    compared_parameters: &[Parameter::Strategy, Parameter::Number(Swept::Interval)],
     answer: |rows| answer(rows, Swept::Interval),
 };
 

@@ -16,13 +16,13 @@ use crate::text::counted;
 pub(super) const QUESTION: Question = Question {
     name: "layouts",
     default_flags: "--shards=12 --quick",
-    attach: Attach::Never {
-        why: "a running cluster cannot change its layout",
+    attach: Attach::Unsupported {
+        reason: "a running cluster cannot change its layout",
         replay_flags: "--nodes 6",
     },
     experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        compared: &[Parameter::Mode, Parameter::Layout],
+        compared_parameters: &[Parameter::Mode, Parameter::Layout],
         answer,
     }),
 };

@@ -71,7 +71,7 @@ pub(crate) struct Question {
 #[derive(Clone, Copy)]
 pub(crate) enum Attach {
     /// The question can be measured there.
-    With {
+    Supported {
         /// These replace the question's own default flags.
         default_flags: &'static str,
         /// Whether it runs without the user's help, such as making a node fail. `compare lecture --attach` runs only
@@ -80,9 +80,9 @@ pub(crate) enum Attach {
     },
     /// The question cannot be measured there. Unless it measures peak throughput, it can be simulated on a saved
     /// profile of the cluster's network.
-    Never {
+    Unsupported {
         /// The reason, phrased to follow "because".
-        why: &'static str,
+        reason: &'static str,
         /// The extra flags that the question needs on such a profile.
         replay_flags: &'static str,
     },
@@ -102,21 +102,21 @@ struct Study {
     topic: Topic,
     /// The parameters whose values the answer compares. The rows that are passed to `answer` agree in every other
     /// parameter.
-    compared: &'static [Parameter],
+    compared_parameters: &'static [Parameter],
     /// Generates the answer's sentences from at least one row, or returns `None` if the rows cannot answer the
     /// question. Sentences begin in lower case, so that a phrase with the fixed parameter values can precede them.
     answer: fn(&[&Row]) -> Option<Vec<String>>,
 }
 
 impl Question {
-    pub(crate) fn named(name: &str) -> Option<&'static Self> {
+    pub(crate) fn by_name(name: &str) -> Option<&'static Self> {
         LECTURE.into_iter().find(|it| it.name == name)
     }
 
     /// Returns the default flags, which differ for a running cluster (`--attach`).
-    pub(crate) fn defaults(&self, is_attached: bool) -> &'static str {
+    pub(crate) fn default_flags(&self, is_attached: bool) -> &'static str {
         match self.attach {
-            Attach::With { default_flags, .. } if is_attached => default_flags,
+            Attach::Supported { default_flags, .. } if is_attached => default_flags,
             _ => self.default_flags,
         }
     }
@@ -130,10 +130,13 @@ impl Question {
 
     /// Returns a command that runs this question without `--attach`. It simulates the network that `link test --save
     /// ours.toml` has measured, unless the question is about peak throughput.
-    pub(crate) fn replay(&self) -> String {
+    pub(crate) fn replay_command(&self) -> String {
         let links = if self.is_peak() { "" } else { " --simulate --profiles ours.toml" };
-        let replay_flags =
-            if let Attach::Never { replay_flags, .. } = self.attach { replay_flags } else { "" };
+        let replay_flags = if let Attach::Unsupported { replay_flags, .. } = self.attach {
+            replay_flags
+        } else {
+            ""
+        };
         format!("quorumor compare {}{links} {replay_flags}", self.name).trim_end().to_owned()
     }
 
@@ -157,11 +160,11 @@ impl Question {
     }
 }
 
-/// Capitalizes and joins sentences, after prefixing the first with `scope`: a phrase such as "with 8 nodes", or
+/// Capitalizes and joins sentences, after prefixing the first with `fixed_phrase`: a phrase such as "with 8 nodes", or
 /// nothing.
-fn paragraph(scope: &str, mut sentences: Vec<String>) -> String {
-    if let Some(first) = sentences.first_mut().filter(|_| !scope.is_empty()) {
-        *first = format!("{scope}, {first}");
+fn paragraph(fixed_phrase: &str, mut sentences: Vec<String>) -> String {
+    if let Some(first) = sentences.first_mut().filter(|_| !fixed_phrase.is_empty()) {
+        *first = format!("{fixed_phrase}, {first}");
     }
     sentences.iter_mut().filter_map(|it| it.get_mut(..1)).for_each(str::make_ascii_uppercase);
     sentences.join(" ")

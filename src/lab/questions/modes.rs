@@ -19,10 +19,13 @@ use crate::lab::summary::row::Row;
 pub(super) const QUESTION: Question = Question {
     name: "modes",
     default_flags: "--quick --profiles=lan",
-    attach: Attach::With { default_flags: "--quick --writes=100 --rate=50", is_unattended: true },
+    attach: Attach::Supported {
+        default_flags: "--quick --writes=100 --rate=50",
+        is_unattended: true,
+    },
     experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        compared: &[Parameter::Mode, Parameter::Strategy],
+        compared_parameters: &[Parameter::Mode, Parameter::Strategy],
         answer,
     }),
 };
@@ -129,13 +132,13 @@ fn describe_rounds_alone(rows: &[&Row]) -> Option<String> {
             "eventual mode ran with periodic rounds alone, without eager push.".to_owned(),
         );
     }
-    let rounds = eventual.next()?;
-    let factor = multiple(ratio(MESSAGES_PER_WRITE, rounds, eager)?);
-    let messages = winner_and_loser(MESSAGES_PER_WRITE, rounds, eager)
+    let rounds_alone = eventual.next()?;
+    let factor = multiple(ratio(MESSAGES_PER_WRITE, rounds_alone, eager)?);
+    let messages = winner_and_loser(MESSAGES_PER_WRITE, rounds_alone, eager)
         .map(|_| format!(", with {factor} the messages"));
     Some(format!(
         "rounds alone took {}{}.",
-        TIME_TO_ALL.formatted(rounds),
+        TIME_TO_ALL.formatted(rounds_alone),
         messages.unwrap_or_default()
     ))
 }

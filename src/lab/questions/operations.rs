@@ -4,7 +4,7 @@
 use super::view::{Plot, Topic};
 use super::{Attach, Experiment, Question, Study, first_row_per_mode};
 use crate::lab::format::{bytes, listed, times};
-use crate::lab::plan::mix::{APPENDED, Mix};
+use crate::lab::plan::mix::{APPENDED_BYTES, Mix};
 use crate::lab::summary::criteria::{
     BYTES_PER_WRITE, MESSAGES_PER_WRITE, TIME_TO_ALL, WRITE_LATENCY,
 };
@@ -16,11 +16,15 @@ use crate::lab::summary::row::Row;
 pub(super) const QUESTION: Question = Question {
     name: "operations",
     default_flags: "--workload=append --values=1mb",
-    attach: Attach::Never {
-        why: "eventual mode refuses APPEND unless the nodes were started for it",
+    attach: Attach::Unsupported {
+        reason: "eventual mode refuses APPEND unless the nodes were started for it",
         replay_flags: "--rate 0.25 --writes 10",
     },
-    experiment: Experiment::FixedRate(Study { topic: TOPIC, compared: &[Parameter::Mode], answer }),
+    experiment: Experiment::FixedRate(Study {
+        topic: TOPIC,
+        compared_parameters: &[Parameter::Mode],
+        answer,
+    }),
 };
 
 /// The report's table and chart.
@@ -48,7 +52,7 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         )
     });
     let first =
-        format!("appending {} bytes to {size} sent {}.", APPENDED.len(), listed(sent, "and"));
+        format!("appending {} bytes to {size} sent {}.", APPENDED_BYTES.len(), listed(sent, "and"));
     Some([first].into_iter().chain(describe_cheaper_mode(&rows, &size)).collect())
 }
 

@@ -14,8 +14,12 @@ use crate::text::counted;
 pub(super) const QUESTION: Question = Question {
     name: "partition",
     default_flags: "--profiles=split --nodes=5 --keys=50 --rate=100 --strategies=eager+push-pull",
-    attach: Attach::Never { why: "it cuts the network in two", replay_flags: "" },
-    experiment: Experiment::FixedRate(Study { topic: TOPIC, compared: &[Parameter::Mode], answer }),
+    attach: Attach::Unsupported { reason: "it cuts the network in two", replay_flags: "" },
+    experiment: Experiment::FixedRate(Study {
+        topic: TOPIC,
+        compared_parameters: &[Parameter::Mode],
+        answer,
+    }),
 };
 
 /// The report's table and chart. A run has `cut_writers` only if writes were issued during a cut.

@@ -19,11 +19,15 @@ pub(super) const QUESTION: Question = Question {
     name: "pictures",
     default_flags: "--simulate --profiles=narrow --nodes=2,4,8,12,20 --values=1mb --consistency=eventual \
         --strategies=eager+push-pull --writes=3 --rate=0.1 --even",
-    attach: Attach::With {
+    attach: Attach::Supported {
         default_flags: "--values=1mb --writes=5 --rate=0.25 --even --runs=1 --deadline=1m",
         is_unattended: true,
     },
-    experiment: Experiment::FixedRate(Study { topic: TOPIC, compared: &[CLUSTER_SIZE], answer }),
+    experiment: Experiment::FixedRate(Study {
+        topic: TOPIC,
+        compared_parameters: &[CLUSTER_SIZE],
+        answer,
+    }),
 };
 
 /// The smallest value that counts as a picture. A smaller one's time is mostly latency.
@@ -59,7 +63,7 @@ pub(super) const ATTACHED: Study = Study {
             where that is faster.",
         ..TOPIC
     },
-    compared: &[Parameter::Mode],
+    compared_parameters: &[Parameter::Mode],
     answer: |rows| {
         let times = rows.iter().map(|it| {
             format!(
@@ -79,13 +83,13 @@ pub(super) const ATTACHED: Study = Study {
 
 /// The time to send the value once, which is the lower limit for any protocol.
 const ONE_COPY_TIME: Metric =
-    metric("Limit (calculated)", "ms", |row| transmit_time(row, receivers(row).min(1)));
+    metric("Limit (calculated)", "ms", |row| transmit_time(row, receiver_count(row).min(1)));
 /// The time that the writer would need to send the value to each receiver itself.
 const SINGLE_SENDER_TIME: Metric =
-    metric("One sender (calculated)", "ms", |row| transmit_time(row, receivers(row)));
+    metric("One sender (calculated)", "ms", |row| transmit_time(row, receiver_count(row)));
 
 /// Returns the number of live nodes other than the writer.
-fn receivers(row: &Row) -> usize {
+fn receiver_count(row: &Row) -> usize {
     row.summary.nodes.saturating_sub(row.totals.conditions.down).saturating_sub(1)
 }
 
@@ -108,12 +112,13 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let mut rows = Vec::from_iter(rows.iter().copied().filter(|it| it.totals.complete));
     rows.sort_by_key(|row| row.summary.nodes);
     let (largest, smaller) = rows.split_last()?;
-    let peers = |row: &Row| counted(receivers(row) + 1, "peer");
+    let peers_phrase = |row: &Row| counted(receiver_count(row) + 1, "peer");
     let extremes = smaller.first().into_iter().chain([largest]);
-    let reached =
-        extremes.map(|row| format!("{} after {}", peers(row), TIME_TO_ALL.formatted(row)));
+    let time_phrases =
+        extremes.map(|row| format!("{} after {}", peers_phrase(row), TIME_TO_ALL.formatted(row)));
     let size = bytes(largest.runs[0].result.value_bytes as f64);
-    let mut sentences = vec![format!("a picture of {size} was on {}.", listed(reached, "and"))];
+    let mut sentences =
+        vec![format!("a picture of {size} was on {}.", listed(time_phrases, "and"))];
     if ONE_COPY_TIME.value(largest) > Some(0.0) {
         let time = TIME_TO_ALL.value(largest)?;
         let comparison = match SINGLE_SENDER_TIME.value(largest)? / time {
@@ -126,7 +131,7 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         sentences.push(format!("one copy alone takes {limit}, by calculation."));
         sentences.push(format!(
             "with {}, a sender that served everybody itself would need {single_sender}, {comparison}.",
-            peers(largest)
+            peers_phrase(largest)
         ));
     }
     Some(sentences)

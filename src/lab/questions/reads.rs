@@ -14,13 +14,13 @@ use crate::lab::summary::row::Row;
 pub(super) const QUESTION: Question = Question {
     name: "reads",
     default_flags: "--read-at=primary,backup,non-voter,local --consistency=strong --profiles=wifi",
-    attach: Attach::With {
+    attach: Attach::Supported {
         default_flags: "--read-at=primary,backup,non-voter,local --runs=1",
         is_unattended: true,
     },
     experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        compared: &[Parameter::Mode, Parameter::ReadAt],
+        compared_parameters: &[Parameter::Mode, Parameter::ReadAt],
         answer,
     }),
 };
@@ -28,7 +28,7 @@ pub(super) const QUESTION: Question = Question {
 /// The report's table and chart, for the rows that measure reads.
 const TOPIC: Topic = Topic {
     title: "Where do reads go, and what do they cost?",
-    includes_row: |row, _| row.totals.conditions.counts_reads(),
+    includes_row: |row, _| row.totals.conditions.reports_read_metrics(),
     columns: |rows| match rows[0].totals.conditions.read_at {
         Some(_) => &[READ_LATENCY, STALE_READ_SHARE, MESSAGES_PER_OPERATION, AVAILABILITY],
         None => &[READ_LATENCY, WRITE_LATENCY, STALE_READ_SHARE, MESSAGES_PER_OPERATION],

@@ -22,13 +22,13 @@ use crate::text::counted;
 pub(super) const QUESTION: Question = Question {
     name: "recovery",
     default_flags: "--missed=100,1000 --consistency=strong --profiles=narrow --keys=4000 --rate=1500",
-    attach: Attach::Never {
-        why: "it stops a node and adds a new one",
+    attach: Attach::Unsupported {
+        reason: "it stops a node and adds a new one",
         replay_flags: "--nodes 5 --rate 200 --deadline 1m",
     },
     experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        compared: &[Parameter::Joiner, Parameter::Number(Swept::MissedWrites)],
+        compared_parameters: &[Parameter::Joiner, Parameter::Number(Swept::MissedWrites)],
         answer,
     }),
 };

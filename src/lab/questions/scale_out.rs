@@ -15,8 +15,8 @@ use crate::text::counted;
 pub(super) const QUESTION: Question = Question {
     name: "scale-out",
     default_flags: "--peak --nodes=1,3,6 --shards=12 --replicas=1 --workload=ycsb-c,ycsb-a --runs=3 --quick",
-    attach: Attach::Never {
-        why: "it starts clusters of other sizes, under full load",
+    attach: Attach::Unsupported {
+        reason: "it starts clusters of other sizes, under full load",
         replay_flags: "",
     },
     experiment: Experiment::PeakThroughput(PeakStudy {

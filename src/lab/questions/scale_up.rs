@@ -14,8 +14,8 @@ use crate::text::counted;
 pub(super) const QUESTION: Question = Question {
     name: "scale-up",
     default_flags: "--peak --threads=1,2 --nodes=1 --workload=ycsb-c --runs=3",
-    attach: Attach::Never {
-        why: "it starts nodes with other numbers of threads, under full load",
+    attach: Attach::Unsupported {
+        reason: "it starts nodes with other numbers of threads, under full load",
         replay_flags: "",
     },
     experiment: Experiment::PeakThroughput(PeakStudy {

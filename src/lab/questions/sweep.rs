@@ -68,7 +68,7 @@ fn choose_metric(parameter: Parameter, rows: &[&Row]) -> (Metric, &'static str) 
         Parameter::Workload => (MESSAGES_PER_OPERATION, "the number of messages per operation"),
         // A `joiner` is a node that is absent during the load, and then catches up.
         _ if conditions().all(|it| it.joiner.is_some()) => (CATCH_UP_TIME, "the time to catch up"),
-        _ if conditions().all(|it| it.counts_reads()) => (READ_LATENCY, "a reader's wait"),
+        _ if conditions().all(|it| it.reports_read_metrics()) => (READ_LATENCY, "a reader's wait"),
         _ if conditions().any(|it| it.faults.is_some()) => {
             (LONGEST_WAIT, "a writer's longest wait")
         }

@@ -40,13 +40,13 @@ pub(in crate::lab) fn choose_and_answer(
     report: &Report,
     rows: &[Row],
 ) -> (&'static PeakStudy, String) {
-    let try_answer = |study: &'static PeakStudy, is_named: bool| {
+    let try_answer = |study: &'static PeakStudy, is_requested: bool| {
         let scope = (study.scope)(&rows.first()?.setup);
         let in_scope = Vec::from_iter(rows.iter().filter(|it| (study.scope)(&it.setup) == scope));
         // The rows may have several scopes. A question that the user named is then answered for the first row's scope,
         // and the answer says which that is. Any other question fits only if all rows have the same scope.
         let omits_rows = in_scope.len() < rows.len();
-        if omits_rows && !is_named {
+        if omits_rows && !is_requested {
             return None;
         }
         let scope = if omits_rows { scope.as_str() } else { "" };
@@ -56,12 +56,12 @@ pub(in crate::lab) fn choose_and_answer(
         Experiment::PeakThroughput(study) => Some(study),
         Experiment::FixedRate(_) => None,
     };
-    let named = report.question.as_deref().and_then(Question::named).and_then(study_of);
+    let requested_study = report.question.as_deref().and_then(Question::by_name).and_then(study_of);
     let mut candidates = LECTURE.into_iter().filter_map(study_of).chain([&FALLBACK]);
-    let answer_if_named = |study| try_answer(study, true);
+    let answer_if_requested = |study| try_answer(study, true);
     let answer_if_fitting = |study| try_answer(study, false);
-    let (study, answer) = named
-        .and_then(answer_if_named)
+    let (study, answer) = requested_study
+        .and_then(answer_if_requested)
         .or_else(|| candidates.find_map(answer_if_fitting))
         .unwrap_or((&FALLBACK, "Several lists vary, so nothing is ranked.".to_owned()));
     let problem = match (&report.error, rows.iter().find(|it| !it.has_converged)) {
@@ -76,13 +76,14 @@ pub(in crate::lab) fn choose_and_answer(
 /// run, the rates must therefore differ by this factor to count as different.
 const SINGLE_RUN_MARGIN: f64 = 1.1 / 0.9;
 
-/// Says how the throughput `own` compares with `base`, as in "2.0 times as fast". Each `Spread` summarizes `n` runs. A
+/// Says how the throughput `compared` compares with `base`, as in "2.0 times as fast". Each `Spread` summarizes `n` runs. A
 /// difference counts only if their ranges, from the slowest run to the fastest, do not overlap.
-pub(super) fn speedup_phrase(own: Spread, base: Spread) -> Option<String> {
-    let margin = if own.n.min(base.n) > 1 { 1.0 } else { SINGLE_RUN_MARGIN };
-    let overlap = own.min? <= margin * base.max? && base.min? <= margin * own.max?;
-    Some(match ratio(own.median, base.median)? {
-        _ if overlap => "not clearly faster".to_owned(),
+pub(super) fn speedup_phrase(compared: Spread, base: Spread) -> Option<String> {
+    let margin = if compared.n.min(base.n) > 1 { 1.0 } else { SINGLE_RUN_MARGIN };
+    let ranges_overlap =
+        compared.min? <= margin * base.max? && base.min? <= margin * compared.max?;
+    Some(match ratio(compared.median, base.median)? {
+        _ if ranges_overlap => "not clearly faster".to_owned(),
         factor @ 1.0.. => format!("{} as fast", times(factor)),
         factor => format!("{} slower", times(factor.recip())),
     })
@@ -98,13 +99,13 @@ fn compare_extremes(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
         |it| counted(it.nodes, "node"),
         |it| counted(it.threads, "thread"),
     ];
-    let varied = parameters
+    let varied_parameters = parameters
         .iter()
         .filter(|value_of| rows.iter().any(|it| value_of(&it.setup) != value_of(&rows[0].setup)));
     let rate = |row: &&&Row| row.measured.median.unwrap_or(0.0) as u64;
     let (slow, fast) = (rows.iter().min_by_key(rate)?, rows.iter().max_by_key(rate)?);
     let [low, high] = [slow, fast].map(|it| grouped(it.measured.median));
-    let result = match Vec::from_iter(varied)[..] {
+    let result = match Vec::from_iter(varied_parameters)[..] {
         [] => format!("the cluster served {high} requests per second"),
         [value_of] => format!(
             "compared with {}, {} was {} ({high} against {low} requests per second)",

@@ -15,7 +15,7 @@ use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 
 /// The fewest cluster sizes that are plotted as a sweep.
-const SIZES_MIN: usize = 3;
+const SWEPT_SIZES_MIN: usize = 3;
 
 /// The fallback for rows that no other topic selects.
 pub(super) const FALLBACK: Topic = Topic { includes_row: |_, _| true, ..modes::TOPIC };
@@ -88,14 +88,14 @@ const CLASSIC_ROUNDS: Topic = Topic {
 };
 
 /// Returns the topics that may include some of `rows`, in the order in which a report shows them. Each numeric
-/// parameter with several values gets a topic with curves along it, but the cluster size needs `SIZES_MIN` values.
+/// parameter with several values gets a topic with curves along it, but the cluster size needs `SWEPT_SIZES_MIN` values.
 pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
     let conditions = || rows.iter().map(|it| &it.totals.conditions);
     let is_classic = conditions().any(|it| it.classic);
     // The questions `voters` and `recovery` have their own charts for their cluster sizes.
-    let sweeps_sizes = CLUSTER_SIZE.values(rows).len() >= SIZES_MIN
+    let sweeps_sizes = CLUSTER_SIZE.values(rows).len() >= SWEPT_SIZES_MIN
         && conditions().all(|it| it.voters_wanted.is_none() && it.joiner.is_none());
-    let mut axes = rows.first().map(|it| it.swept.clone()).unwrap_or_default();
+    let mut axes = rows.first().map(|it| it.swept_axes.clone()).unwrap_or_default();
     axes.retain(|axis| Parameter::Number(*axis).values(rows).len() > 1);
     let mut topics = Vec::from_iter(sweeps_sizes.then(|| sweep_topic(Swept::Nodes, is_classic)));
     topics.extend([STORES, PROGRAMS, GUARANTEES, RUMORS, TOPOLOGIES]);

@@ -71,11 +71,11 @@ impl<'a> View<'a> {
     /// its own views, and the view with the headline values comes first. Values that the user chose stay together in
     /// one view.
     pub(super) fn all(topic: Topic, rows: &[&'a Row]) -> Vec<Self> {
-        let shows_sizes = topic.axis() == Some(Swept::Nodes)
+        let compares_sizes = topic.axis() == Some(Swept::Nodes)
             || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
         // A topic that compares sizes or voters needs all sizes in one view.
         let parameters =
-            [Parameter::Profile].into_iter().chain((!shows_sizes).then_some(CLUSTER_SIZE));
+            [Parameter::Profile].into_iter().chain((!compares_sizes).then_some(CLUSTER_SIZE));
         let headlines = Vec::from_iter(
             parameters.filter_map(|parameter| Some((parameter, parameter.headline_value(rows)?))),
         );

@@ -16,10 +16,13 @@ use crate::lab::summary::sweep::Swept;
 pub(super) const QUESTION: Question = Question {
     name: "voters",
     default_flags: "--voters=3,5,7 --writes=100",
-    attach: Attach::Never { why: "it stops nodes until the rest refuse writes", replay_flags: "" },
+    attach: Attach::Unsupported {
+        reason: "it stops nodes until the rest refuse writes",
+        replay_flags: "",
+    },
     experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        compared: &[Parameter::Mode, Parameter::Voters, CLUSTER_SIZE, NODES_DOWN],
+        compared_parameters: &[Parameter::Mode, Parameter::Voters, CLUSTER_SIZE, NODES_DOWN],
         answer,
     }),
 };
@@ -29,7 +32,7 @@ const TOPIC: Topic = Topic {
     title: "How many failures do 2f+1 voters survive?",
     includes_row: |row, all| {
         row.summary.writes > 0
-            && row.swept.contains(&Swept::Down)
+            && row.swept_axes.contains(&Swept::Down)
             && all.iter().any(|it| it.totals.conditions.voters_wanted.is_some())
     },
     columns: |_| &[AVAILABILITY, TIME_TO_ALL, MESSAGES_PER_WRITE],
@@ -54,14 +57,14 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     if survival.is_empty() {
         return None;
     }
-    // Both lists hold (voters, failures). `survived` has the most failures that were survived before writes first
-    // stopped, and `stopped` the fewest that stopped them.
-    let (mut survived, mut stopped, mut matches_theory) = (Vec::new(), Vec::new(), true);
+    // Both lists hold (voters, failures). `most_survived` has the most failures that were survived before writes first
+    // stopped, and `fewest_fatal` the fewest that stopped them.
+    let (mut most_survived, mut fewest_fatal, mut matches_theory) = (Vec::new(), Vec::new(), true);
     for (&voters, by_failures) in &survival {
         let last_survived = by_failures.iter().take_while(|(_, is_up)| **is_up).last();
-        survived.extend(last_survived.map(|(down, _)| (voters, *down)));
-        let first_stop = by_failures.iter().find(|(_, is_up)| !**is_up);
-        stopped.extend(first_stop.map(|(down, _)| (voters, *down)));
+        most_survived.extend(last_survived.map(|(down, _)| (voters, *down)));
+        let first_fatal = by_failures.iter().find(|(_, is_up)| !**is_up);
+        fewest_fatal.extend(first_fatal.map(|(down, _)| (voters, *down)));
         matches_theory &=
             by_failures.iter().all(|(down, is_up)| *is_up == (*down < voters.div_ceil(2)));
     }
@@ -72,19 +75,21 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         })
     };
     // The limits are known exactly if each number of voters stopped at one failure more than it survived.
-    let is_exact =
-        stopped.iter().copied().eq(survived.iter().map(|&(voters, down)| (voters, down + 1)));
+    let is_exact = fewest_fatal
+        .iter()
+        .copied()
+        .eq(most_survived.iter().map(|&(voters, down)| (voters, down + 1)));
     let stop_sentence = if is_exact {
         Some("one more failure stopped the writes.".to_owned())
     } else {
-        sentence(&stopped, "stopped at").or(Some("no more were tried.".to_owned()))
+        sentence(&fewest_fatal, "stopped at").or(Some("no more were tried.".to_owned()))
     };
     // "Survived at least 0 failures" would say nothing.
-    survived.retain(|(_, down)| is_exact || *down > 0);
+    most_survived.retain(|(_, down)| is_exact || *down > 0);
     let verb = if is_exact { "survived" } else { "survived at least" };
     let rule = "Unless --deadline was too short, that contradicts the rule that 2f+1 voters survive f failures.";
     let all =
-        [sentence(&survived, verb), stop_sentence, (!matches_theory).then(|| rule.to_owned())];
+        [sentence(&most_survived, verb), stop_sentence, (!matches_theory).then(|| rule.to_owned())];
     Some(all.into_iter().flatten().collect())
 }
 

@@ -26,10 +26,10 @@ pub struct Availability {
     pub worst_is_exact: bool,
 }
 
-/// A shard serves its `keys` while `needed` of its `members` are up.
+/// A shard serves its `keys` while `needed_count` of its `members` are up.
 pub(in crate::lab) struct Quorum<'a> {
     pub(in crate::lab) members: &'a [usize],
-    pub(in crate::lab) needed: usize,
+    pub(in crate::lab) needed_count: usize,
     pub(in crate::lab) keys: usize,
 }
 
@@ -40,8 +40,8 @@ pub(in crate::lab) fn after_failures(
     nodes: usize,
     failures: usize,
 ) -> Option<Availability> {
-    let total = keys_served(shards, &vec![false; nodes]);
-    if total == 0 || failures > nodes {
+    let total_keys = keys_served(shards, &vec![false; nodes]);
+    if total_keys == 0 || failures > nodes {
         return None;
     }
     let tries_all = binomial(nodes, failures) <= SETS_MAX;
@@ -51,21 +51,21 @@ pub(in crate::lab) fn after_failures(
     } else {
         worst_greedy(shards, nodes, failures)
     };
-    let worst = keys_served(shards, &failed);
+    let worst_keys = keys_served(shards, &failed);
     // The greedy result is the true worst case if no key is left, if no shard can be stopped, or if each shard has one
     // copy.
-    let is_greedy_exact = worst == 0
-        || shards.iter().all(|shard| shard.members.len() - shard.needed >= failures)
+    let is_greedy_exact = worst_keys == 0
+        || shards.iter().all(|shard| shard.members.len() - shard.needed_count >= failures)
         || shards.iter().all(|shard| shard.members.len() == 1);
     let expected_keys =
         |shard: &Quorum<'_>| shard.keys as f64 * shard.survival_probability(nodes, failures);
     let mean: f64 = shards.iter().map(expected_keys).sum();
     // Round to six decimal places, so that floating-point error does not show.
-    let percent = |keys: f64| (1e8 * keys / total as f64).round() / 1e6;
+    let percent = |keys: f64| (1e8 * keys / total_keys as f64).round() / 1e6;
     Some(Availability {
         failures,
         mean_percent: percent(mean),
-        worst_percent: percent(worst as f64),
+        worst_percent: percent(worst_keys as f64),
         worst_nodes: (0..nodes).filter(|node| failed[*node]).collect(),
         worst_is_exact: tries_all || is_greedy_exact,
     })
@@ -73,9 +73,9 @@ pub(in crate::lab) fn after_failures(
 
 impl Quorum<'_> {
     /// How many more members must fail to stop the shard; 0 if it has stopped. `failed` has a flag for each node.
-    fn margin(&self, failed: &[bool]) -> usize {
+    fn failures_to_stop(&self, failed: &[bool]) -> usize {
         let up = self.members.iter().filter(|node| !failed[**node]).count();
-        (up + 1).saturating_sub(self.needed)
+        (up + 1).saturating_sub(self.needed_count)
     }
 
     /// The probability that the shard survives when `failures` random nodes fail.
@@ -84,12 +84,13 @@ impl Quorum<'_> {
         let sets = |failed_members| {
             binomial(size, failed_members) * binomial(nodes - size, failures - failed_members)
         };
-        (0..=failures.min(size - self.needed)).map(sets).sum::<f64>() / binomial(nodes, failures)
+        (0..=failures.min(size - self.needed_count)).map(sets).sum::<f64>()
+            / binomial(nodes, failures)
     }
 }
 
 fn keys_served(shards: &[Quorum<'_>], failed: &[bool]) -> usize {
-    shards.iter().filter(|shard| shard.margin(failed) > 0).map(|shard| shard.keys).sum()
+    shards.iter().filter(|shard| shard.failures_to_stop(failed) > 0).map(|shard| shard.keys).sum()
 }
 
 /// Tries every way to fail `failures_left` further nodes, numbered `first_node` or higher. Returns the fewest keys that
@@ -119,8 +120,9 @@ fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<boo
     for failures_left in (1..=failures).rev() {
         // For each node: the keys of its shards that the remaining failures can still stop.
         let mut keys_at_risk = vec![0; nodes];
-        for shard in
-            shards.iter().filter(|shard| (1..=failures_left).contains(&shard.margin(&failed)))
+        for shard in shards
+            .iter()
+            .filter(|shard| (1..=failures_left).contains(&shard.failures_to_stop(&failed)))
         {
             shard.members.iter().for_each(|node| keys_at_risk[*node] += shard.keys);
         }
@@ -129,12 +131,12 @@ fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<boo
         // because that failure loses them together. If all shards have one copy, the fullest nodes thus fail first,
         // which is the worst case.
         let score = |shard: &Quorum<'_>| {
-            let margin =
-                Some(shard.margin(&failed)).filter(|it| (1..=failures_left).contains(it))?;
+            let failures_to_stop = Some(shard.failures_to_stop(&failed))
+                .filter(|it| (1..=failures_left).contains(it))?;
             let up = shard.members.iter().filter(|node| !failed[**node]);
             let node = *up.max_by_key(|node| keys_at_risk[**node])?;
             let keys = if shard.members.len() == 1 { keys_at_risk[node] } else { shard.keys };
-            Some((keys.div_ceil(margin), Reverse(margin), node))
+            Some((keys.div_ceil(failures_to_stop), Reverse(failures_to_stop), node))
         };
         let best = shards.iter().filter_map(score).max().map(|(.., node)| node);
         let node = best.or_else(|| failed.iter().position(|has_failed| !has_failed));
@@ -168,8 +170,8 @@ mod tests {
     #[test]
     fn the_availability_of_majorities_matches_a_count_by_hand() {
         let shards = [
-            Quorum { members: &[0, 1, 2], needed: 2, keys: 30 },
-            Quorum { members: &[1, 2, 3], needed: 2, keys: 10 },
+            Quorum { members: &[0, 1, 2], needed_count: 2, keys: 30 },
+            Quorum { members: &[1, 2, 3], needed_count: 2, keys: 10 },
         ];
         assert_eq!(percents(&shards, 4, 1), (100.0, 100.0, true));
         assert_eq!(percents(&shards, 4, 2), (50.0, 0.0, true));
@@ -183,7 +185,7 @@ mod tests {
     fn the_greedy_search_is_exact_for_single_copies() {
         let shards = [(&[0], 30), (&[0], 30), (&[1], 40)].map(|(members, keys)| Quorum {
             members,
-            needed: 1,
+            needed_count: 1,
             keys,
         });
         assert_eq!(keys_served(&shards, &worst_greedy(&shards, 100, 1)), 40);
@@ -196,7 +198,7 @@ mod tests {
     fn a_greedy_worst_case_is_marked_as_inexact() {
         let shards = [(&[0, 1, 2], 25), (&[3, 4, 5], 75)].map(|(members, keys)| Quorum {
             members,
-            needed: 1,
+            needed_count: 1,
             keys,
         });
         let (_, worst, is_exact) = percents(&shards, 100, 4);

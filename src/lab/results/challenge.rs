@@ -28,11 +28,11 @@ const SLOW_READS_ONE_IN: usize = 100;
 #[derive(Default)]
 pub(crate) struct History {
     values: Vec<ValueHistory>,
-    reads: usize,
+    read_count: usize,
     /// The reads that were answered within `SLOW_READ`.
-    prompt_reads: usize,
+    prompt_read_count: usize,
     /// The first value that a read returned and nobody had broadcast, with its node.
-    invented: Option<(String, usize)>,
+    first_invented_value: Option<(String, usize)>,
     /// The number of messages between nodes, up to the end of the final reads.
     pub(in crate::lab) messages: u64,
     /// Behaviour that Maelstrom would reject, but that does not fail the run.
@@ -97,20 +97,20 @@ pub(in crate::lab) struct Figures {
 
 impl History {
     /// Counts a broadcast, and returns its value.
-    pub(in crate::lab) fn broadcast(&mut self) -> usize {
+    pub(in crate::lab) fn record_broadcast(&mut self) -> usize {
         self.values.push(ValueHistory::default());
         self.values.len() - 1
     }
 
     /// Records that the broadcast of `value` was acknowledged.
-    pub(in crate::lab) fn acknowledged(&mut self, value: usize, now: Duration) {
+    pub(in crate::lab) fn record_ack(&mut self, value: usize, now: Duration) {
         self.values[value].is_acknowledged = true;
         self.values[value].known_at.get_or_insert(now);
     }
 
     /// Counts a read, whether or not it will be answered.
-    pub(in crate::lab) fn read(&mut self) {
-        self.reads += 1;
+    pub(in crate::lab) fn record_read_request(&mut self) {
+        self.read_count += 1;
     }
 
     /// Records the reply to a read at `node`, which arrives `now`. An `Err` among the `values` holds the text of a
@@ -122,14 +122,14 @@ impl History {
         values: impl Iterator<Item = Result<usize, String>>,
         is_final: bool,
     ) {
-        self.prompt_reads += usize::from(now - sent_at <= SLOW_READ);
+        self.prompt_read_count += usize::from(now - sent_at <= SLOW_READ);
         let mut in_reply = vec![false; self.values.len()];
         for value in values {
             match value {
                 Ok(value) if value < in_reply.len() => in_reply[value] = true,
-                _ if self.invented.is_some() => {}
-                Ok(value) => self.invented = Some((value.to_string(), node)),
-                Err(text) => self.invented = Some((text, node)),
+                _ if self.first_invented_value.is_some() => {}
+                Ok(value) => self.first_invented_value = Some((value.to_string(), node)),
+                Err(text) => self.first_invented_value = Some((text, node)),
             }
         }
         for (value, is_in_reply) in self.values.iter_mut().zip(in_reply) {
@@ -162,7 +162,7 @@ impl History {
             )
             .collect();
         latencies.sort_unstable();
-        let operations = (self.values.len() + self.reads).max(1);
+        let operations = (self.values.len() + self.read_count).max(1);
         Figures {
             messages_per_operation: rounded(self.messages as f64 / operations as f64),
             median_ms: latencies.get(latencies.len() / 2).copied(),
@@ -170,20 +170,21 @@ impl History {
             lost: self.lost_values().count(),
             broadcasts: self.values.len(),
             acknowledged: self.values.iter().filter(|it| it.is_acknowledged).count(),
-            reads: self.reads,
+            reads: self.read_count,
             messages: self.messages,
-            overloaded: (self.reads - self.prompt_reads) * SLOW_READS_ONE_IN > self.reads,
+            overloaded: (self.read_count - self.prompt_read_count) * SLOW_READS_ONE_IN
+                > self.read_count,
         }
     }
 
     /// Returns the reasons why the run fails the challenge. There are none if it passes.
-    fn reasons(&self, challenge: &Challenge, figures: &Figures) -> Vec<String> {
+    fn failure_reasons(&self, challenge: &Challenge, figures: &Figures) -> Vec<String> {
         let mut reasons = self.malformed_replies.clone();
         if figures.acknowledged == 0 {
             reasons.push("no broadcast got broadcast_ok".to_owned());
         }
         reasons.extend(self.describe_loss());
-        reasons.extend(self.invented.iter().map(|(value, node)| {
+        reasons.extend(self.first_invented_value.iter().map(|(value, node)| {
             format!("n{node} returned {value}, which had not been broadcast")
         }));
         let Some(limits) = challenge.limits else { return reasons };
@@ -211,7 +212,7 @@ impl Grade {
         let (verdict, figures, reasons) = match run {
             Ok(history) => {
                 let figures = history.figures();
-                let reasons = history.reasons(challenge, &figures);
+                let reasons = history.failure_reasons(challenge, &figures);
                 (
                     if reasons.is_empty() { GradeOutcome::Pass } else { GradeOutcome::Fail },
                     Some(figures),
@@ -233,7 +234,7 @@ impl Grade {
     /// Adds the result of the second run, which has partitions. The limits do not apply to it. It fails if values are
     /// lost, or if a program that had passed so far gives a malformed reply. If it does not finish, the verdict is an
     /// error.
-    pub(in crate::lab) fn add_partitions(&mut self, run: Result<History, String>) {
+    pub(in crate::lab) fn add_run_with_partitions(&mut self, run: Result<History, String>) {
         self.lost_with_partitions = run.as_ref().ok().map(|it| it.lost_values().count());
         let failure = match run {
             Ok(history) => {
@@ -268,7 +269,7 @@ mod tests {
 
     /// Records a read that is sent at `sent` ms, and returns `values` 2 ms later.
     fn read(history: &mut History, node: usize, sent: u32, values: &[usize], is_final: bool) {
-        history.read();
+        history.record_read_request();
         history.record_read_reply(
             node,
             (MS * sent, MS * (sent + 2)),
@@ -286,8 +287,8 @@ mod tests {
     fn with_latencies([least, median, max]: [u32; 3], messages: u64) -> History {
         let mut history = History { messages, ..History::default() };
         for latency in [max, median, least] {
-            let value = history.broadcast();
-            history.acknowledged(value, MS * (5_000 - latency));
+            let value = history.record_broadcast();
+            history.record_ack(value, MS * (5_000 - latency));
         }
         read(&mut history, 1, 5_000, &[], false);
         (0..2).for_each(|node| read(&mut history, node, 9_000, &[0, 1, 2], true));
@@ -297,16 +298,16 @@ mod tests {
     #[test]
     fn latency_runs_from_when_a_value_is_known_to_the_last_read_that_lacks_it() {
         let mut history = History { messages: 30, ..History::default() };
-        let values = [(); 5].map(|()| history.broadcast());
-        history.acknowledged(values[0], MS * 10);
+        let values = [(); 5].map(|()| history.record_broadcast());
+        history.record_ack(values[0], MS * 10);
         // This read makes value 1 known at 22 ms, before its acknowledgement.
         read(&mut history, 0, 20, &[0, 1], false);
-        history.acknowledged(values[1], MS * 50);
-        history.acknowledged(values[2], MS * 60);
+        history.record_ack(values[1], MS * 50);
+        history.record_ack(values[2], MS * 60);
         read(&mut history, 1, 310, &[1, 2], false);
         read(&mut history, 1, 122, &[2], false);
         read(&mut history, 0, 900, &[0, 1, 2], true);
-        history.acknowledged(values[3], MS * 901);
+        history.record_ack(values[3], MS * 901);
         // Value 4 was neither acknowledged nor read, so it is not lost. But n0 lacks value 3.
         read(&mut history, 1, 902, &[0, 1, 2, 3], true);
         let grade = grade("3b", history);
@@ -351,7 +352,7 @@ mod tests {
             (Err("n1 ended".to_owned()), (GradeOutcome::Error, None, "with partitions, n1 ended")),
         ] {
             let mut grade = grade("3d", with_latencies([0, 100, 200], 6));
-            grade.add_partitions(run);
+            grade.add_run_with_partitions(run);
             assert_eq!(
                 (grade.verdict, grade.lost_with_partitions, &*grade.reasons.concat()),
                 expected
@@ -366,7 +367,7 @@ mod tests {
         read(&mut history, 1, 9_500, &[0, 1, 2, 3], false);
         assert_eq!(grade("3a", history).reasons, ["n1 returned 3, which had not been broadcast"]);
         let mut history = History::default();
-        history.broadcast();
+        history.record_broadcast();
         read(&mut history, 0, 10, &[], true);
         assert_eq!(grade("3a", history).reasons, ["no broadcast got broadcast_ok"]);
     }
@@ -374,7 +375,7 @@ mod tests {
     #[test]
     fn unanswered_reads_are_an_overload_but_no_failure() {
         let mut history = with_latencies([0; 3], 0);
-        history.read();
+        history.record_read_request();
         let grade = grade("3d", history);
         assert_eq!((grade.verdict, grade.figures.unwrap().overloaded), (GradeOutcome::Pass, true));
     }

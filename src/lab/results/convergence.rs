@@ -35,11 +35,12 @@ pub(in crate::lab) struct Convergence {
 impl Convergence {
     /// Summarizes one run of a configuration that is run `runs` times.
     pub(in crate::lab) fn new(measured: &Measured, runs: usize) -> Self {
-        let samples = measured.converge_from_issue.censored_up_to(measured.writes);
+        let samples = measured.converge_from_issue.padded_with_censored(measured.writes);
         // The p99 of all runs is the time below their slowest 1 % of writes. All of those could belong to this run, so
         // keep times up to that rank.
-        let needed = kept_ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
-        let slowest = needed.map_while(|rank| samples.slowest(rank)).map(milliseconds).collect();
+        let needed_ranks = kept_ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
+        let slowest =
+            needed_ranks.map_while(|rank| samples.nth_slowest(rank)).map(milliseconds).collect();
         Self { times: samples.summary(), slowest }
     }
 }
@@ -59,16 +60,16 @@ impl ByStamp {
     pub(in crate::lab) fn new(measured: &Measured, writes: &[Trace], runs: usize) -> Self {
         let times_since = |start: fn(&Trace) -> Option<Duration>| {
             let time =
-                |write: &Trace| Some(write.everywhere_by_stamp?.saturating_sub(start(write)?));
+                |write: &Trace| Some(write.reached_all_by_stamp_at?.saturating_sub(start(write)?));
             let times: Vec<_> = writes.iter().filter_map(time).collect();
             let censored = measured.acked.saturating_sub(times.len());
             Samples::new(times, censored)
         };
-        let converge_from_issue = times_since(|write| write.issued);
+        let converge_from_issue = times_since(|write| write.issued_at);
         let legacy =
             Measured { writes: measured.writes, converge_from_issue, ..Measured::default() };
         Self {
-            converge_ms: times_since(|write| write.issued.and(write.acked).map(|(at, _)| at))
+            converge_ms: times_since(|write| write.issued_at.and(write.ack).map(|(at, _)| at))
                 .summary(),
             converge_from_issue_ms: legacy.converge_from_issue.summary(),
             issue_to_all_ms: Convergence::new(&legacy, runs),
@@ -116,16 +117,16 @@ fn pooled_p99(runs: &[&Convergence]) -> Option<f64> {
         runs.iter().map(|it| count(&it.times)).fold(0, usize::saturating_add)
     };
     // The slowest 1 % lie above the p99. Skip that many writes, starting with the censored ones.
-    let mut slower_left = (sum(|it| it.n) / 100).checked_sub(sum(|it| it.censored))?;
+    let mut writes_to_skip = (sum(|it| it.n) / 100).checked_sub(sum(|it| it.censored))?;
     let weighted = runs
         .iter()
         .flat_map(|run| run.slowest.iter().copied().zip(kept_ranks().map(writes_represented)));
     let mut times: Vec<_> = weighted.collect();
     times.sort_by(|(one, _), (other, _)| other.total_cmp(one));
     times.into_iter().find_map(|(time, writes)| {
-        let is_reached = writes > slower_left;
-        slower_left = slower_left.saturating_sub(writes);
-        is_reached.then_some(time)
+        let includes_p99 = writes > writes_to_skip;
+        writes_to_skip = writes_to_skip.saturating_sub(writes);
+        includes_p99.then_some(time)
     })
 }
 

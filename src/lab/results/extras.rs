@@ -83,14 +83,15 @@ pub(in crate::lab) struct Measures {
 /// Counts the nodes that could write during the profile's first network partition (*cut*). Returns two numbers: the
 /// nodes that acknowledged more than half of the writes issued to them during the cut before it ended, and all nodes
 /// that got writes during it. Returns `None` if no write was issued during a cut.
-pub(super) fn cut_writers(point: &Point, history: &History) -> Option<[usize; 2]> {
+pub(super) fn count_writers_in_cut(point: &Point, history: &History) -> Option<[usize; 2]> {
     let cut = point.configuration.profile.cuts().min_by_key(|it| it.start)?;
-    let during = cut.start..cut.start + cut.length;
+    let cut_period = cut.start..cut.start + cut.length;
     // For each node: its writes that were acknowledged during the cut, minus those that were not.
     let mut balances = BTreeMap::<_, i64>::new();
-    for write in history.writes.iter().filter(|it| it.issued.is_some_and(|at| during.contains(&at)))
+    for write in
+        history.writes.iter().filter(|it| it.issued_at.is_some_and(|at| cut_period.contains(&at)))
     {
-        let is_acked_in_cut = write.acked.is_some_and(|(acked_at, _)| acked_at < during.end);
+        let is_acked_in_cut = write.ack.is_some_and(|(acked_at, _)| acked_at < cut_period.end);
         *balances.entry(write.planned.node).or_default() += if is_acked_in_cut { 1 } else { -1 };
     }
     (!balances.is_empty())
@@ -100,7 +101,7 @@ pub(super) fn cut_writers(point: &Point, history: &History) -> Option<[usize; 2]
 impl Measures {
     /// Computes the measurements that follow from the network profile, the topology and the routes of rumors.
     /// `is_sharded` says whether the run was evaluated shard by shard.
-    pub(in crate::lab) fn of_spreading(
+    pub(in crate::lab) fn of_dissemination(
         point: &Point,
         history: &History,
         observed: &Observed,
@@ -154,10 +155,10 @@ impl Measures {
     /// Records the median rate of the writers' ports, or the lowest rate of any port if that median is unlimited.
     fn record_port_rate(&mut self, point: &Point, history: &History, observed: &Observed) {
         // The profile and the cluster number their nodes differently. The profile's node 0 is the first primary, which
-        // `observed.peers` names `n1`. If that is the cluster's node 2, then 0 and 2 swap numbers, and all other nodes
+        // `observed.node_names` names `n1`. If that is the cluster's node 2, then 0 and 2 swap numbers, and all other nodes
         // keep theirs.
-        let first_primary = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
-        let profile_number = |node| {
+        let first_primary = observed.node_names.iter().position(|it| it == "n1").unwrap_or(0);
+        let profile_index = |node| {
             if node == 0 {
                 first_primary
             } else if node == first_primary {
@@ -168,7 +169,7 @@ impl Measures {
         };
         let ports = &point.configuration.profile.ports;
         let mut rates = Vec::from_iter(
-            history.writes.iter().map(|it| ports.rate(profile_number(it.planned.node))),
+            history.writes.iter().map(|it| ports.rate(profile_index(it.planned.node))),
         );
         // An unlimited port (`None`) sorts as the fastest.
         rates.sort_unstable_by_key(|it| it.unwrap_or(std::num::NonZeroU64::MAX));
@@ -199,32 +200,35 @@ impl Measures {
     /// writes.
     fn record_rumors(&mut self, history: &History, observed: &Observed) {
         let acked = history.writes.iter().enumerate().filter_map(|(index, write)| {
-            let (issued, (_, stamp)) = (write.issued?, write.acked?);
+            let (issued, (_, stamp)) = (write.issued_at?, write.ack?);
             Some((index, issued, stamp))
         });
         let writes: Vec<_> = acked.take(RUMORS_MAX).collect();
         let mut push_counts: BTreeMap<_, usize> =
             writes.iter().map(|(.., stamp)| (*stamp, 0)).collect();
-        for route in observed.routes.iter().filter(|route| route.carrier == Carrier::Push) {
+        for route in observed.first_deliveries.iter().filter(|route| route.carrier == Carrier::Push)
+        {
             push_counts.entry(route.stamp).and_modify(|count| *count += 1);
         }
         // Each write counts as having reached its writer, and every node to which a push brought it. To reach all nodes
-        // it needs `observed.copies` copies, the average number of live replicas of a shard.
-        let reached = writes.len() + push_counts.values().sum::<usize>();
-        let all_copies = writes.len() as f64 * observed.copies;
+        // it needs `observed.live_replicas_per_shard` copies, the average number of live replicas of a shard.
+        let copies_by_rumor = writes.len() + push_counts.values().sum::<usize>();
+        let all_copies = writes.len() as f64 * observed.live_replicas_per_shard;
         self.rumor_missed_percent = (all_copies > 0.0)
-            .then(|| rounded(100.0 * (1.0 - reached as f64 / all_copies).max(0.0)));
-        // `history.visible` has an entry for each live node, with its arrival time for each write.
-        let missed =
-            writes.iter().filter(|(.., stamp)| push_counts[stamp] + 1 < history.visible.len());
+            .then(|| rounded(100.0 * (1.0 - copies_by_rumor as f64 / all_copies).max(0.0)));
+        // `history.arrivals_by_node` has an entry for each live node, with its arrival time for each write.
+        let incomplete_rumors = writes
+            .iter()
+            .filter(|(.., stamp)| push_counts[stamp] + 1 < history.arrivals_by_node.len());
         let time_to_all = |(write, issued, _): &(usize, Duration, _)| {
             let last = history
-                .visible
+                .arrivals_by_node
                 .iter()
                 .try_fold(Duration::ZERO, |last, (_, arrivals)| Some(last.max(arrivals[*write]?)));
             Some(milliseconds(last?.saturating_sub(*issued)))
         };
-        self.repair_p50_ms = Spread::of(&missed.map(time_to_all).collect::<Vec<_>>()).median;
+        self.repair_p50_ms =
+            Spread::of(&incomplete_rumors.map(time_to_all).collect::<Vec<_>>()).median;
     }
 
     /// Combines runs of equal size. The numbers of reads are summed. The percentages of clients served and of nodes

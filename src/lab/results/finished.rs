@@ -84,7 +84,7 @@ pub(crate) struct Detail {
     pub(in crate::lab) issue_to_all_ms: Option<Convergence>,
     /// Whether the times and the computed stale reads use arrival by dot or by stamp. Reports before version 7 have no
     /// such field.
-    #[serde(default = "before_version_7")]
+    #[serde(default = "reached_by_before_version_7")]
     pub(in crate::lab) reached_by: ReachedBy,
     /// The same times with arrival by stamp, so that the run can be compared with an older report. Present only if
     /// `reached_by` is `Dot`.
@@ -144,7 +144,7 @@ pub(in crate::lab) struct Dropout {
 }
 
 /// The definition of arrival in a report that names none.
-fn before_version_7() -> ReachedBy {
+fn reached_by_before_version_7() -> ReachedBy {
     ReachedBy::Stamp
 }
 
@@ -171,9 +171,11 @@ impl Run {
     ) -> Self {
         let Point { config, configuration, conditions, .. } = point;
         let fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
-        let is_unsharded = observed.by_shard.is_none();
-        let measured =
-            observed.by_shard.take().unwrap_or_else(|| recorder.finish(&observed.final_states));
+        let is_unsharded = observed.sharded_result.is_none();
+        let measured = observed
+            .sharded_result
+            .take()
+            .unwrap_or_else(|| recorder.finish(&observed.final_states));
         let mut result = RunResult::without_theory(
             config,
             configuration,
@@ -182,7 +184,7 @@ impl Run {
             &measured,
             observed.costs,
         );
-        result.verdict = Verdict::of(&measured, point.may_refuse());
+        result.verdict = Verdict::of(&measured, point.expects_refusals());
         let history = recorder.history(&observed.final_states);
         // The share of stale reads can be computed without any reads, from the times at which writes arrived at each
         // node. That works only if every node has every key, and answers a read at once from its own copy. Otherwise
@@ -203,13 +205,13 @@ impl Run {
             Staleness::of_reads(&observed.reads)
         };
         // Two writes that are closer together than the clocks' error have no known order.
-        let margin = observed.clock_error.unwrap_or_default();
+        let clock_error = observed.clock_error.unwrap_or_default();
         let detail = Detail {
             clock: point.clock,
             clock_error_ms: observed.clock_error.map(milliseconds),
             busy_percent: None,
             stale_reads: Some(staleness.total).filter(|total| total.reads > 0),
-            inversions: Some(Inversions::count(&history.writes, margin)),
+            inversions: Some(Inversions::count(&history.writes, clock_error)),
             plots: (run < PLOTTED_RUNS_MAX).then(|| {
                 let plots =
                     Plots::new(&measured, &history, staleness.curve).with_waits(&history, point);
@@ -229,10 +231,10 @@ impl Run {
             network_hash: Some(format!("{:016x}", configuration.profile.hash)),
             equal_values: false,
             stranded: None,
-            cut_writers: super::extras::cut_writers(point, &history),
+            cut_writers: super::extras::count_writers_in_cut(point, &history),
             dropouts: Vec::new(),
             conditions: conditions.clone(),
-            measures: Measures::of_spreading(point, &history, &observed, !is_unsharded),
+            measures: Measures::of_dissemination(point, &history, &observed, !is_unsharded),
         };
         let mut run = Self { result, detail, traces: history.writes };
         run.result.rounds_expected =
@@ -241,7 +243,7 @@ impl Run {
     }
 
     /// Returns the run with its by-stamp times in place of the by-dot ones, if it has both kinds.
-    pub(in crate::lab) fn by_stamp(&self) -> Option<Self> {
+    pub(in crate::lab) fn with_times_by_stamp(&self) -> Option<Self> {
         let mut run = self.clone();
         let times = run.detail.by_stamp.take()?;
         run.result.converge_ms = times.converge_ms;
@@ -261,11 +263,11 @@ impl Run {
         let latency_rounds = latency / result.interval_ms;
         // `classic` means synchronous rounds, in which each node contacts as many random partners as the fan-out.
         let classic_fanout = detail.conditions.classic.then_some(result.fanout);
-        let applies = result.relies_on_rounds() && detail.conditions.topology == Topology::Mesh;
+        let fits_model = result.relies_on_rounds() && detail.conditions.topology == Topology::Mesh;
         let is_cheap = (0.0..=MODEL_LATENCY_ROUNDS_MAX).contains(&latency_rounds)
             && classic_fanout.is_none_or(|fanout| fanout < MODEL_FANOUT_LIMIT)
             && result.nodes <= NODES_MAX;
-        (applies && is_cheap).then_some(Model {
+        (fits_model && is_cheap).then_some(Model {
             strategy: result.strategy,
             nodes: result.nodes,
             latency_rounds,
@@ -274,7 +276,7 @@ impl Run {
     }
 
     /// The value of `--writes`, which includes the reads of a workload.
-    pub(in crate::lab) fn operations(&self) -> usize {
+    pub(in crate::lab) fn operation_count(&self) -> usize {
         let reads = self.detail.measures.reads.filter(|_| self.detail.conditions.has_readers());
         self.result.writes.saturating_add(reads.unwrap_or(0))
     }
@@ -296,9 +298,9 @@ impl Run {
     /// `joiner`, a node that is absent during the load and then catches up.
     pub(in crate::lab) fn has_repeated_values(&self) -> bool {
         let (detail, is_before_0_9) = (&self.detail, self.detail.network.is_none());
-        let were_equal = detail.equal_values
+        let had_equal_values = detail.equal_values
             || is_before_0_9 && (self.is_attached() || detail.conditions.joiner.is_some());
-        self.result.value_bytes >= crate::protocol::transfer::VALUE_BYTES_MIN && were_equal
+        self.result.value_bytes >= crate::protocol::transfer::VALUE_BYTES_MIN && had_equal_values
     }
 
     /// Whether both runs repeat the same configuration, and so belong in one row of a report. The number of writes is

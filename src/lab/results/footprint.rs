@@ -57,20 +57,21 @@ pub(in crate::lab) struct ShardResult {
 }
 
 impl Footprint {
-    /// Builds the footprint of one run. `memory` has the bytes of each node, and `by_shard` the measurements of each
-    /// shard. With `may_refuse`, unacknowledged writes are expected and do not spoil a shard's verdict.
+    /// Builds the footprint of one run. `memory` has the bytes of each node, and `sharded_result` the measurements of each
+    /// shard. With `expects_refusals`, unacknowledged writes are expected and do not spoil a shard's verdict.
     pub(in crate::lab) fn of_run(
         shape: Shape,
         placement: &Placement,
         memory: &[usize],
-        sent: Traffic,
+        traffic: Traffic,
         by_shard: &[Measured],
-        may_refuse: bool,
+        expects_refusals: bool,
         run: &RunResult,
     ) -> Self {
         let keys_at = |node| {
-            let held = placement.shards.iter().filter(|shard| shard.replicas.contains(&node));
-            held.map(|shard| shard.keys).sum::<usize>()
+            let shards_at_node =
+                placement.shards.iter().filter(|shard| shard.replicas.contains(&node));
+            shards_at_node.map(|shard| shard.keys).sum::<usize>()
         };
         let keys_max = (0..memory.len()).map(keys_at).max().unwrap_or(0);
         let keys: usize = placement.shards.iter().map(|shard| shard.keys).sum();
@@ -80,7 +81,7 @@ impl Footprint {
             replicas: shard.replicas.clone(),
             voters: shard.voters.clone(),
             keys: shard.keys,
-            verdict: Verdict::of(measured, may_refuse),
+            verdict: Verdict::of(measured, expects_refusals),
         };
         let shards = placement.shards.iter().zip(by_shard).map(shard_result);
         Self {
@@ -92,9 +93,9 @@ impl Footprint {
                     memory.iter().sum::<usize>() as f64 / memory.len() as f64,
                 ),
                 keys_percent_max: rounded(100.0 * keys_max as f64 / keys.max(1) as f64),
-                replication_per_write: per_write(sent.replication),
-                forwarding_per_write: per_write(sent.forwarding),
-                rounds_per_write: per_write(sent.rounds),
+                replication_per_write: per_write(traffic.replication),
+                forwarding_per_write: per_write(traffic.forwarding),
+                rounds_per_write: per_write(traffic.rounds),
             },
             availability: (1..).map_while(|failures| placement.after_failures(failures)).collect(),
             placement: shards
@@ -104,7 +105,7 @@ impl Footprint {
     }
 
     /// Returns the costs that reports show: the mean over a configuration's runs, or those of a single run.
-    pub(in crate::lab) fn mean(&self) -> Costs {
+    pub(in crate::lab) fn mean_costs(&self) -> Costs {
         self.mean.unwrap_or(self.costs)
     }
 

@@ -23,7 +23,7 @@ impl Inversions {
         // equal times an issue sorts first. Acknowledgements are moved later by `margin`.
         let mut events = Vec::new();
         for write in writes {
-            if let (Some(issued), Some((acked, stamp))) = (write.issued, write.acked) {
+            if let (Some(issued), Some((acked, stamp))) = (write.issued_at, write.ack) {
                 events.push((write.planned.key, issued, false, stamp));
                 events.push((write.planned.key, acked.max(issued) + margin, true, stamp));
             }

@@ -14,7 +14,7 @@ pub(in crate::lab) const LOSS_DIFFERENCE: f64 = 3.0;
 
 /// A pair is an outlier by its loss only if the difference also amounts to more than this many pings. A smaller one may
 /// be chance.
-const CHANCE_PACKETS: f64 = 3.0;
+const LOST_PINGS_BY_CHANCE: f64 = 3.0;
 
 /// The measured network of a running cluster.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -75,7 +75,7 @@ pub(in crate::lab) fn is_longer(one_ms: f64, other_ms: f64) -> bool {
 
 /// Whether two links differ significantly. Each is a round trip in ms and a loss in percent. The higher loss must
 /// exceed twice the lower by more than `loss_difference`.
-fn differ(links: [(f64, f64); 2], loss_difference: f64) -> bool {
+fn links_differ(links: [(f64, f64); 2], loss_difference: f64) -> bool {
     let [(one_ms, one_loss), (other_ms, other_loss)] = links;
     is_longer(one_ms, other_ms)
         || is_longer(other_ms, one_ms)
@@ -103,7 +103,7 @@ impl Network {
         for (number, member) in self.members.iter().enumerate() {
             let is_similar = |first: &Member| {
                 first.wireless == member.wireless
-                    && !differ(
+                    && !links_differ(
                         [first, member].map(|it| (it.round_trip_ms, it.loss_percent)),
                         LOSS_DIFFERENCE,
                     )
@@ -138,10 +138,10 @@ impl Network {
             let other_groups = groups[index..].iter();
             for (pairs, typical) in other_groups.filter_map(|other| self.pairs_between(one, other))
             {
-                let chance_percent = 100.0 * CHANCE_PACKETS / f64::from(typical.packets);
+                let chance_percent = 100.0 * LOST_PINGS_BY_CHANCE / f64::from(typical.packets);
                 let margin = LOSS_DIFFERENCE.max(chance_percent);
                 outliers.extend(pairs.into_iter().filter(|pair| {
-                    differ(
+                    links_differ(
                         [pair.path, typical].map(|it| (it.round_trip_ms, it.loss_percent)),
                         margin,
                     )

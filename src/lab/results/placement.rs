@@ -19,7 +19,7 @@ use crate::server::Node;
 /// The replicas, voters and key count of every shard. A node's number is its index in the slice that was read.
 #[derive(Debug, Clone)]
 pub struct Placement {
-    nodes: usize,
+    node_count: usize,
     /// By shard id.
     pub(in crate::lab) shards: Vec<ShardNodes>,
 }
@@ -52,7 +52,7 @@ impl Placement {
         for shard in &mut placement.shards {
             shard.voters = shard.settled_voters(hosts)?;
         }
-        placement.count_keys(hosts);
+        placement.update_key_counts(hosts);
         Some(placement)
     }
 
@@ -66,7 +66,7 @@ impl Placement {
         let shards = (0..).map(ShardId).zip(replicas);
         let shards =
             shards.map(|(id, replicas)| ShardNodes { id, replicas, voters: Vec::new(), keys: 0 });
-        Self { nodes: hosts.size(), shards: shards.collect() }
+        Self { node_count: hosts.size(), shards: shards.collect() }
     }
 
     /// The share of keys that is still served when `failures` nodes fail at once.
@@ -74,7 +74,7 @@ impl Placement {
     /// Returns `None` if the cluster has no keys, or fewer nodes than that.
     pub fn after_failures(&self, failures: usize) -> Option<Availability> {
         let quorums: Vec<_> = self.shards.iter().map(ShardNodes::quorum).collect();
-        after_failures(&quorums, self.nodes, failures)
+        after_failures(&quorums, self.node_count, failures)
     }
 
     /// Returns the highest number of stopped voters that any shard has.
@@ -86,7 +86,7 @@ impl Placement {
     }
 
     /// Updates each shard's key count, to that of its fullest replica.
-    pub(in crate::lab) fn count_keys(&mut self, hosts: &(impl Hosts + ?Sized)) {
+    pub(in crate::lab) fn update_key_counts(&mut self, hosts: &(impl Hosts + ?Sized)) {
         for shard in &mut self.shards {
             let keys = |node: &usize| {
                 hosts.with_shard(*node, shard.id, |replica, _| replica.store().keys_live())
@@ -100,7 +100,7 @@ impl Placement {
         let bytes = |node, shard: &ShardNodes| {
             hosts.with_shard(node, shard.id, |replica, _| replica.memory_bytes())
         };
-        (0..self.nodes)
+        (0..self.node_count)
             .map(|node| self.shards.iter().filter_map(|it| bytes(node, it)).sum())
             .collect()
     }
@@ -121,8 +121,10 @@ impl ShardNodes {
     /// Returns the nodes that the shard needs to serve: any one replica in eventual mode, or a majority of its voters.
     fn quorum(&self) -> Quorum<'_> {
         match self.voters.len() {
-            0 => Quorum { members: &self.replicas, needed: 1, keys: self.keys },
-            voters => Quorum { members: &self.voters, needed: voters / 2 + 1, keys: self.keys },
+            0 => Quorum { members: &self.replicas, needed_count: 1, keys: self.keys },
+            voters => {
+                Quorum { members: &self.voters, needed_count: voters / 2 + 1, keys: self.keys }
+            }
         }
     }
 
@@ -132,7 +134,7 @@ impl ShardNodes {
         let (mut voters, mut voter_lists, mut is_strong) = (Vec::new(), Vec::new(), false);
         for node in &self.replicas {
             let (status, unready) = hosts.with_shard(*node, self.id, |replica, now| {
-                (replica.strong_status(), replica.unready(now))
+                (replica.strong_status(), replica.unready_reason(now))
             })?;
             let is_becoming_voter = unready == Some(Unready::NotVoting);
             // With `Posture::Held`, the replica holds or refuses requests.
@@ -163,7 +165,7 @@ fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<
     let nodes = hosts.running();
     let follows_table = |node: &usize| {
         hosts.table(*node).is_some_and(|it| it.table.version == table.version)
-            && hosts.with_shard(*node, CONTROL, |it, now| it.unready(now)) == Some(None)
+            && hosts.with_shard(*node, CONTROL, |it, now| it.unready_reason(now)) == Some(None)
     };
     let replica_counts = || {
         let replicas_of = |id| table.shards.iter().filter(|it| it.role(id).is_some()).count();
@@ -174,6 +176,7 @@ fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<
         && table.nodes.len() == nodes.len()
         && nodes.iter().all(follows_table)
         && replica_counts().max()? < replica_counts().min()? + 2;
-    let numbers = |ids: &mut dyn Iterator<Item = NodeId>| ids.map(|id| hosts.number(id)).collect();
-    is_settled.then(|| table.shards.iter().map(|it| numbers(&mut it.serving())).collect())?
+    let node_numbers =
+        |ids: &mut dyn Iterator<Item = NodeId>| ids.map(|id| hosts.number(id)).collect();
+    is_settled.then(|| table.shards.iter().map(|it| node_numbers(&mut it.serving())).collect())?
 }

@@ -1,7 +1,7 @@
 //! The data behind the charts of one `compare` run, reduced to a bounded size however many writes and nodes it had.
 //!
 //! Charts over time divide the run into equal time *slots*. Charts per peer show each peer in a *lane*. The input is
-//! the run's `History`. Its `writes` say when each write was issued and acknowledged, and its `visible` says when each
+//! the run's `History`. Its `writes` say when each write was issued and acknowledged, and its `arrivals_by_node` says when each
 //! write arrived at each live node.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ const LANES_MAX: usize = 10;
 pub(in crate::lab) const GRAPH_NODES_MAX: usize = 40;
 
 /// The number of time slots into which a run is divided.
-const TIME_SLOTS: usize = 80;
+const TIME_BUCKETS: usize = 80;
 
 /// Plot data of one run. The first three fields are distributions: the percentiles 0 to 100, in ms. If some writes
 /// never finished, the top percentiles have no value and the list is shorter.
@@ -97,7 +97,9 @@ impl Plots {
         Self {
             ack_ms: percentiles(&measured.ack),
             issue_to_all_ms: percentiles(&measured.converge_from_issue),
-            issue_to_peer_ms: percentiles(&history.delays(|write| write.acked.and(write.issued))),
+            issue_to_peer_ms: percentiles(
+                &history.arrival_delays(|write| write.ack.and(write.issued_at)),
+            ),
             stale,
             ..Self::default()
         }
@@ -105,22 +107,22 @@ impl Plots {
 
     /// Adds `waits`, if a node fails during the load.
     pub(in crate::lab) fn with_waits(self, history: &History, point: &Point) -> Self {
-        let slot_seconds = point.config.issuing().as_secs_f64() / TIME_SLOTS as f64;
+        let bucket_seconds = point.config.issuing().as_secs_f64() / TIME_BUCKETS as f64;
         let has_failure = point.conditions.faults.is_some() || point.has_manual_failure();
         if !has_failure {
             return self;
         }
-        let mut slots = BTreeMap::new();
+        let mut longest_waits = BTreeMap::new();
         for write in &history.writes {
-            let Some(issued) = write.issued else { continue };
-            let wait = write.acked.map(|(acked, _)| acked.saturating_sub(issued));
-            let slot = (write.planned.at.as_secs_f64() / slot_seconds) as u32;
-            let longest = slots.entry(slot).or_insert(wait);
+            let Some(issued) = write.issued_at else { continue };
+            let wait = write.ack.map(|(acked, _)| acked.saturating_sub(issued));
+            let bucket = (write.planned.at.as_secs_f64() / bucket_seconds) as u32;
+            let longest = longest_waits.entry(bucket).or_insert(wait);
             // One unacknowledged write makes the whole slot `None`.
             *longest = longest.zip(wait).map(|(one, other)| one.max(other));
         }
-        let waits = slots.into_iter().map(|(slot, wait)| {
-            (rounded((f64::from(slot) + 0.5) * slot_seconds), wait.map(milliseconds))
+        let waits = longest_waits.into_iter().map(|(bucket, wait)| {
+            (rounded((f64::from(bucket) + 0.5) * bucket_seconds), wait.map(milliseconds))
         });
         Self { waits: waits.collect(), ..self }
     }
@@ -134,28 +136,30 @@ impl Plots {
         observed: &Observed,
     ) -> Self {
         let name = |node: usize| {
-            observed.peers.get(node).cloned().unwrap_or_else(|| format!("n{}", node + 1))
+            observed.node_names.get(node).cloned().unwrap_or_else(|| format!("n{}", node + 1))
         };
         // The acknowledged writes as (time to all nodes, index), the fastest first.
         let mut writes_by_speed = Vec::new();
         for (index, write) in history.writes.iter().enumerate() {
-            let Some(issued) = write.acked.and(write.issued) else { continue };
-            let arrivals =
-                history.visible.iter().map(|(_, times)| times[index].unwrap_or(Duration::MAX));
+            let Some(issued) = write.ack.and(write.issued_at) else { continue };
+            let arrivals = history
+                .arrivals_by_node
+                .iter()
+                .map(|(_, times)| times[index].unwrap_or(Duration::MAX));
             writes_by_speed.extend(arrivals.max().map(|last| (last.saturating_sub(issued), index)));
         }
         writes_by_speed.sort_unstable();
         let at_rank = |rank: usize| {
             let &(_, index) = writes_by_speed.get(rank)?;
-            Propagation::new(history, index, &observed.routes, &name)
+            Propagation::new(history, index, &observed.first_deliveries, &name)
         };
         let last = writes_by_speed.len().saturating_sub(1);
 
-        let last_issue = history.writes.iter().filter_map(|write| write.issued).max();
+        let last_issue = history.writes.iter().filter_map(|write| write.issued_at).max();
         let seconds =
             observed.costs.seconds.max(last_issue.unwrap_or_default().as_secs_f64()).max(1e-3);
         let lanes = history
-            .visible
+            .arrivals_by_node
             .iter()
             .map(|(node, times)| Lane::new(name(*node), *node, history, times, seconds));
         let mut peers: Vec<Lane> = lanes.collect();
@@ -179,34 +183,34 @@ impl Plots {
 }
 
 impl Lane {
-    /// Builds the lane of `node`, for a run of `seconds`. `visible` holds the node's arrival time for each write.
+    /// Builds the lane of `node`, for a run of `seconds`. `arrival_times` holds the node's arrival time for each write.
     fn new(
         name: String,
         node: usize,
         history: &History,
-        visible: &[Option<Duration>],
+        arrival_times: &[Option<Duration>],
         seconds: f64,
     ) -> Self {
-        let slot_seconds = seconds / TIME_SLOTS as f64;
-        let slot = |at: f64| ((at / slot_seconds) as usize).min(TIME_SLOTS - 1);
-        let mut lane = Self { name, lag_ms: vec![0.0; TIME_SLOTS], unavailable: BTreeSet::new() };
-        for (write, visible) in history.writes.iter().zip(visible) {
-            let Some(issued) = write.issued else { continue };
-            let is_slow = write.acked.is_none_or(|(at, _)| at > issued + AVAILABLE_WITHIN);
+        let bucket_seconds = seconds / TIME_BUCKETS as f64;
+        let bucket_of = |at: f64| ((at / bucket_seconds) as usize).min(TIME_BUCKETS - 1);
+        let mut lane = Self { name, lag_ms: vec![0.0; TIME_BUCKETS], unavailable: BTreeSet::new() };
+        for (write, arrived_at) in history.writes.iter().zip(arrival_times) {
+            let Some(issued) = write.issued_at else { continue };
+            let is_slow = write.ack.is_none_or(|(at, _)| at > issued + AVAILABLE_WITHIN);
             let from = issued.as_secs_f64();
             if is_slow && write.planned.node == node {
-                lane.unavailable.insert(slot(from));
+                lane.unavailable.insert(bucket_of(from));
             }
             // A peer does not lag behind a write that is still waiting for its quorum. So skip an unacknowledged write,
             // and count the lag of a slow one only from its acknowledgement.
-            let Some((acked, _)) = write.acked else { continue };
+            let Some((acked, _)) = write.ack else { continue };
             let from = if is_slow { acked.as_secs_f64() } else { from };
-            let until = visible.map_or(seconds, |at| at.as_secs_f64());
+            let until = arrived_at.map_or(seconds, |at| at.as_secs_f64());
             // The peer lacked the write from `from` to `until`. In each of those slots, record the age that the write
             // reached.
-            for index in slot(from)..=slot(until) {
-                let slot_end = (index + 1) as f64 * slot_seconds;
-                let age = until.min(slot_end) - from;
+            for index in bucket_of(from)..=bucket_of(until) {
+                let bucket_end = (index + 1) as f64 * bucket_seconds;
+                let age = until.min(bucket_end) - from;
                 let age_ms = (age * 1e6).round() / 1e3;
                 lane.lag_ms[index] = lane.lag_ms[index].max(age_ms);
             }
@@ -220,29 +224,29 @@ impl Propagation {
     fn new(
         history: &History,
         index: usize,
-        routes: &[DeliveryHop],
+        first_deliveries: &[DeliveryHop],
         name: &dyn Fn(usize) -> String,
     ) -> Option<Self> {
         let write = &history.writes[index];
-        let (issued, writer) = (write.issued?, write.planned.node);
+        let (issued, writer) = (write.issued_at?, write.planned.node);
         let since = |at: Duration| milliseconds(at.saturating_sub(issued));
         let mut arrivals: Vec<_> =
-            history.visible.iter().map(|(node, times)| (*node, times[index])).collect();
+            history.arrivals_by_node.iter().map(|(node, times)| (*node, times[index])).collect();
         // The writer is missing if it was down at the end, but its lane must come first.
         if arrivals.iter().all(|(node, _)| *node != writer) {
             arrivals.push((writer, None));
         }
         arrivals.sort_by_key(|(node, at)| (*node != writer, at.unwrap_or(Duration::MAX)));
-        let ((acked, stamp), shown) = (write.acked?, thin_to_lanes(arrivals));
+        let ((acked, stamp), shown) = (write.ack?, thin_to_lanes(arrivals));
         // For each node, the hop by which the write first came to it.
         let hops: BTreeMap<_, _> =
-            routes.iter().filter(|it| it.stamp == stamp).map(|it| (it.to, it)).collect();
+            first_deliveries.iter().filter(|it| it.stamp == stamp).map(|it| (it.to, it)).collect();
         let route = |(node, _): &(usize, _)| {
             // Follow the hops back to the first sender that has a lane. `take` ends any cycle.
-            let back =
+            let hops_backwards =
                 std::iter::successors(hops.get(node), |hop| hops.get(&hop.from)).take(hops.len());
-            let mut sender_lanes =
-                back.filter_map(|hop| shown.iter().position(|(peer, _)| *peer == hop.from));
+            let mut sender_lanes = hops_backwards
+                .filter_map(|hop| shown.iter().position(|(peer, _)| *peer == hop.from));
             Some((sender_lanes.next()?, hops.get(node)?.carrier))
         };
         let arrivals = shown.iter().map(|(node, at)| (name(*node), at.map(since))).collect();
@@ -259,7 +263,7 @@ fn thin_to_lanes<T: Clone>(items: Vec<T>) -> Vec<T> {
 }
 
 /// Returns the start and end of each period in which any link was cut, in a run that lasts `seconds`. A repeating
-/// partition of the profile yields at most `TIME_SLOTS` periods.
+/// partition of the profile yields at most `TIME_BUCKETS` periods.
 fn partition_periods(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> {
     let mut cuts = BTreeSet::new();
     if profile.first_cut().is_some() {
@@ -275,7 +279,7 @@ fn partition_periods(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64,
     for (start, length, every) in cuts {
         let starts = std::iter::successors(Some(start), |at| at.checked_add(every?));
         let starts =
-            starts.map(|at| at.as_secs_f64()).take_while(|at| *at < seconds).take(TIME_SLOTS);
+            starts.map(|at| at.as_secs_f64()).take_while(|at| *at < seconds).take(TIME_BUCKETS);
         periods.extend(starts.map(|at| (at, seconds.min(at + length.as_secs_f64()))));
     }
     periods
@@ -287,7 +291,7 @@ pub(in crate::lab) fn outages(
     seconds: f64,
 ) -> impl Iterator<Item = (f64, f64)> {
     conditions
-        .chosen_faults()
+        .scheduled_faults()
         .into_iter()
         .map(move |it| (it.start.as_secs_f64(), it.end().map_or(seconds, |end| end.as_secs_f64())))
 }

@@ -80,34 +80,34 @@ pub struct Recorder {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(in crate::lab) struct Trace {
     pub(in crate::lab) planned: PlannedWrite,
-    pub(in crate::lab) issued: Option<Duration>,
+    pub(in crate::lab) issued_at: Option<Duration>,
     /// When the write was acknowledged, and with which stamp.
-    pub(in crate::lab) acked: Option<(Duration, Stamp)>,
+    pub(in crate::lab) ack: Option<(Duration, Stamp)>,
     /// The write's shard and dot, if the run has learnt them.
     pub(in crate::lab) dot: Option<(ShardId, Dot)>,
     /// When the write reached the last live replica. It is set when the run is evaluated.
-    pub(in crate::lab) everywhere: Option<Duration>,
-    /// Like `everywhere`, but by [`ReachedBy::Stamp`].
-    pub(in crate::lab) everywhere_by_stamp: Option<Duration>,
+    pub(in crate::lab) reached_all_at: Option<Duration>,
+    /// Like `reached_all_at`, but by [`ReachedBy::Stamp`].
+    pub(in crate::lab) reached_all_by_stamp_at: Option<Duration>,
     /// If the client then read the key back: the time from the acknowledgement to the reply to that read.
-    pub(in crate::lab) read: Option<Duration>,
+    pub(in crate::lab) read_back_latency: Option<Duration>,
 }
 
 /// Every write of a finished run, and when it reached each node.
 pub(in crate::lab) struct History {
     pub(in crate::lab) writes: Vec<Trace>,
     /// Each live node's number, and when each of `writes` reached it. `None` if it never did.
-    pub(in crate::lab) visible: Vec<(usize, Vec<Option<Duration>>)>,
+    pub(in crate::lab) arrivals_by_node: Vec<(usize, Vec<Option<Duration>>)>,
 }
 
 impl History {
     /// Returns the time from `start` to arrival, for each write at each peer other than its writer. A write without a
     /// `start` is skipped, and one that never arrived is censored.
-    pub(in crate::lab) fn delays(&self, start: fn(&Trace) -> Option<Duration>) -> Samples {
+    pub(in crate::lab) fn arrival_delays(&self, start: fn(&Trace) -> Option<Duration>) -> Samples {
         let (mut finished, mut censored) = (Vec::new(), 0);
-        for (node, visible) in &self.visible {
-            for (write, visible) in self.writes.iter().zip(visible) {
-                match (start(write).filter(|_| write.planned.node != *node), visible) {
+        for (node, arrival_times) in &self.arrivals_by_node {
+            for (write, arrived_at) in self.writes.iter().zip(arrival_times) {
+                match (start(write).filter(|_| write.planned.node != *node), arrived_at) {
                     (Some(start), Some(at)) => finished.push(at.saturating_sub(start)),
                     (Some(_), None) => censored += 1,
                     (None, _) => {}
@@ -139,9 +139,9 @@ pub struct NodeEnd {
 
 impl NodeEnd {
     /// Whether the write was acknowledged, and this node holds its stamp or a higher one for its key.
-    fn holds(&self, write: &Trace) -> bool {
-        let held = self.stamps.get(write.planned.key).copied().flatten();
-        write.acked.is_some_and(|(_, stamp)| held >= Some(stamp))
+    fn has_write(&self, write: &Trace) -> bool {
+        let stored_stamp = self.stamps.get(write.planned.key).copied().flatten();
+        write.ack.is_some_and(|(_, stamp)| stored_stamp >= Some(stamp))
     }
 }
 
@@ -187,20 +187,24 @@ impl Recorder {
     ///
     /// Memory is reserved for one call of `seen` per node and write. Further calls are recorded too, but may allocate.
     pub fn new(nodes: usize, plan: &[PlannedWrite]) -> Self {
-        Self::with(ReachedBy::Stamp, nodes, plan)
+        Self::with_reached_by(ReachedBy::Stamp, nodes, plan)
     }
 
     /// Like `Self::new`, with the given definition of arrival.
-    pub(in crate::lab) fn with(reached_by: ReachedBy, nodes: usize, plan: &[PlannedWrite]) -> Self {
+    pub(in crate::lab) fn with_reached_by(
+        reached_by: ReachedBy,
+        nodes: usize,
+        plan: &[PlannedWrite],
+    ) -> Self {
         let trace = |planned: &PlannedWrite| {
             Mutex::new(Trace {
                 planned: *planned,
-                issued: None,
-                acked: None,
+                issued_at: None,
+                ack: None,
                 dot: None,
-                everywhere: None,
-                everywhere_by_stamp: None,
-                read: None,
+                reached_all_at: None,
+                reached_all_by_stamp_at: None,
+                read_back_latency: None,
             })
         };
         Self {
@@ -214,13 +218,13 @@ impl Recorder {
 
     /// Records that write number `write` was issued.
     pub fn issued(&self, write: usize, at: Duration) {
-        self.writes[write].lock().issued = Some(at);
+        self.writes[write].lock().issued_at = Some(at);
     }
 
     /// Records that write number `write` was acknowledged with `stamp`. A write without this call counts as
     /// unacknowledged.
     pub fn acked(&self, write: usize, stamp: Stamp, at: Duration) {
-        self.writes[write].lock().acked = Some((at, stamp));
+        self.writes[write].lock().ack = Some((at, stamp));
     }
 
     /// Records that `node` holds `stamp` for key number `key` from `at` on.
@@ -240,7 +244,7 @@ impl Recorder {
     }
 
     /// Records that `node` has the dot of write number `write` from `at` on.
-    pub(in crate::lab) fn received(&self, node: usize, write: usize, at: Duration) {
+    pub(in crate::lab) fn record_dot(&self, node: usize, write: usize, at: Duration) {
         let dot = self.writes.get(write).and_then(|trace| trace.lock().dot);
         if let Some((shard, dot)) = dot {
             self.receipts[node].lock().add(shard, dot, at);
@@ -248,23 +252,23 @@ impl Recorder {
     }
 
     /// Changes the trace of write number `write`.
-    pub(in crate::lab) fn amend(&self, write: usize, change: impl FnOnce(&mut Trace)) {
+    pub(in crate::lab) fn amend_trace(&self, write: usize, change: impl FnOnce(&mut Trace)) {
         change(&mut self.writes[write].lock());
     }
 
     /// The stamp of an acknowledged write.
-    pub(in crate::lab) fn stamp(&self, write: usize) -> Option<Stamp> {
-        Some(self.writes.get(write)?.lock().acked?.1)
+    pub(in crate::lab) fn acked_stamp(&self, write: usize) -> Option<Stamp> {
+        Some(self.writes.get(write)?.lock().ack?.1)
     }
 
     /// Evaluates the run, given each node's final state, or `None` for a node that is down.
     pub fn finish(&self, final_states: &[Option<NodeEnd>]) -> Measured {
-        self.finish_keys(final_states, |_| true)
+        self.finish_shard(final_states, |_| true)
     }
 
-    /// Evaluates the writes to the keys of one shard, and sets `everywhere` in their traces. `final_states` has an
+    /// Evaluates the writes to the keys of one shard, and sets `reached_all_at` in their traces. `final_states` has an
     /// entry for every node, which is `None` unless the node has a live replica of the shard.
-    pub(in crate::lab) fn finish_keys(
+    pub(in crate::lab) fn finish_shard(
         &self,
         final_states: &[Option<NodeEnd>],
         is_in_shard: impl Fn(usize) -> bool,
@@ -292,16 +296,16 @@ impl Recorder {
         for ((trace, at), by_stamp) in shard_writes.zip(&reached_all_at).zip(by_stamp) {
             let mut trace = trace.lock();
             let is_held_everywhere = !live.is_empty()
-                && final_states.iter().flatten().all(|final_state| final_state.holds(&trace));
-            trace.everywhere = at.filter(|_| is_held_everywhere);
-            trace.everywhere_by_stamp = by_stamp.filter(|_| is_held_everywhere);
+                && final_states.iter().flatten().all(|final_state| final_state.has_write(&trace));
+            trace.reached_all_at = at.filter(|_| is_held_everywhere);
+            trace.reached_all_by_stamp_at = by_stamp.filter(|_| is_held_everywhere);
         }
         let final_states: Vec<&NodeEnd> = final_states.iter().flatten().collect();
         classify_writes(&traces, &reached_all_at, &final_states)
     }
 
-    /// Adds up what [`Self::finish_keys`] found for each shard.
-    pub(in crate::lab) fn combine(&self, shards: &[Measured]) -> Measured {
+    /// Adds up what [`Self::finish_shard`] found for each shard.
+    pub(in crate::lab) fn combine_shards(&self, shards: &[Measured]) -> Measured {
         let traces: Vec<Trace> = self.writes.iter().map(|trace| *trace.lock()).collect();
         let (gap, span) = gap_and_span(&traces);
         let sum = |count: fn(&Measured) -> usize| shards.iter().map(count).sum();
@@ -333,7 +337,7 @@ impl Recorder {
         let writes: Vec<Trace> = self.writes.iter().map(|trace| *trace.lock()).collect();
         let visible =
             nodes.map(|node| (node, self.arrivals(self.reached_by, node, &writes))).collect();
-        History { writes, visible }
+        History { writes, arrivals_by_node: visible }
     }
 
     /// When each acknowledged write reached `node`.
@@ -347,12 +351,10 @@ impl Recorder {
             return self.arrivals_by_stamp(node, traces);
         }
         let mut receipts = self.receipts[node].lock();
-        let received_at = receipts.times();
+        let received_at = receipts.arrival_lookup();
         traces
             .iter()
-            .map(|trace| {
-                trace.acked.and(trace.dot).and_then(|(shard, dot)| received_at(shard, dot))
-            })
+            .map(|trace| trace.ack.and(trace.dot).and_then(|(shard, dot)| received_at(shard, dot)))
             .collect()
     }
 
@@ -366,7 +368,7 @@ impl Recorder {
             .iter()
             .enumerate()
             .filter_map(|(write, trace)| {
-                let (_, stamp) = trace.acked?;
+                let (_, stamp) = trace.ack?;
                 Some((trace.planned.key, stamp, write))
             })
             .collect();
@@ -403,24 +405,25 @@ fn classify_writes(
 ) -> Measured {
     let (gap, span) = gap_and_span(traces);
     let mut measured =
-        Measured { diverged: diverged_nodes(final_states), gap, span, ..Measured::default() };
+        Measured { diverged: count_diverged_nodes(final_states), gap, span, ..Measured::default() };
     let (mut acks, mut from_ack, mut from_issue, mut issue_lags) = (vec![], vec![], vec![], vec![]);
     for (trace, reached_at) in traces.iter().zip(reached_all_at) {
-        let Some(issued) = trace.issued else { continue };
+        let Some(issued_at) = trace.issued_at else { continue };
         measured.writes += 1;
-        issue_lags.push(issued.saturating_sub(trace.planned.at));
-        let Some((acked, _)) = trace.acked else { continue };
+        issue_lags.push(issued_at.saturating_sub(trace.planned.at));
+        let Some((acked_at, _)) = trace.ack else { continue };
         measured.acked += 1;
-        let took = acked.saturating_sub(issued);
-        measured.in_time += usize::from(took <= AVAILABLE_WITHIN);
-        acks.push(took);
-        let holders = final_states.iter().filter(|final_state| final_state.holds(trace)).count();
+        let ack_latency = acked_at.saturating_sub(issued_at);
+        measured.in_time += usize::from(ack_latency <= AVAILABLE_WITHIN);
+        acks.push(ack_latency);
+        let holder_count =
+            final_states.iter().filter(|final_state| final_state.has_write(trace)).count();
         match reached_at {
-            _ if holders == 0 => measured.lost += 1,
-            Some(reached_at) if holders == final_states.len() => {
+            _ if holder_count == 0 => measured.lost += 1,
+            Some(reached_at) if holder_count == final_states.len() => {
                 measured.converged += 1;
-                from_ack.push(reached_at.saturating_sub(acked));
-                from_issue.push(reached_at.saturating_sub(issued));
+                from_ack.push(reached_at.saturating_sub(acked_at));
+                from_issue.push(reached_at.saturating_sub(issued_at));
             }
             _ => measured.unfinished += 1,
         }
@@ -436,8 +439,8 @@ fn classify_writes(
 /// Returns the longest time without an acknowledgement, and the total time from the first issue to the last
 /// acknowledgement.
 fn gap_and_span(traces: &[Trace]) -> (Duration, Duration) {
-    let mut instants: Vec<_> = traces.iter().filter_map(|it| Some(it.acked?.0)).collect();
-    instants.extend(traces.iter().filter_map(|trace| trace.issued).min());
+    let mut instants: Vec<_> = traces.iter().filter_map(|it| Some(it.ack?.0)).collect();
+    instants.extend(traces.iter().filter_map(|trace| trace.issued_at).min());
     instants.sort_unstable();
     let gap = instants.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
     let span = instants.first().zip(instants.last()).map(|(first, last)| *last - *first);
@@ -445,14 +448,15 @@ fn gap_and_span(traces: &[Trace]) -> (Duration, Duration) {
 }
 
 /// How many nodes differ from the most common state among the nodes that hold the same writes.
-fn diverged_nodes(final_states: &[&NodeEnd]) -> usize {
+fn count_diverged_nodes(final_states: &[&NodeEnd]) -> usize {
     let minority_size = |final_states: Vec<&&NodeEnd>| {
         let by_fingerprint =
             groups_of(&final_states, |one, other| one.fingerprint == other.fingerprint);
         final_states.len() - by_fingerprint.iter().map(Vec::len).max().unwrap_or(0)
     };
-    let by_writes = groups_of(final_states, |one, other| one.digest_hash == other.digest_hash);
-    by_writes.into_iter().map(minority_size).sum()
+    let by_version_vector =
+        groups_of(final_states, |one, other| one.digest_hash == other.digest_hash);
+    by_version_vector.into_iter().map(minority_size).sum()
 }
 
 #[cfg(test)]
@@ -464,16 +468,16 @@ pub(in crate::lab) mod tests {
     use crate::protocol::stamp::{Epoch, Lamport};
 
     /// An acknowledged write at node 0, with times in ms.
-    pub(in crate::lab) fn trace(key: usize, issued: u64, acked: u64, counter: u64) -> Trace {
-        let acked = Some((ms(acked), stamp(counter)));
+    pub(in crate::lab) fn trace(key: usize, issued_ms: u64, acked_ms: u64, counter: u64) -> Trace {
+        let ack = Some((ms(acked_ms), stamp(counter)));
         Trace {
             planned: plan(&[key])[0],
-            issued: Some(ms(issued)),
-            acked,
+            issued_at: Some(ms(issued_ms)),
+            ack,
             dot: None,
-            everywhere: None,
-            everywhere_by_stamp: None,
-            read: None,
+            reached_all_at: None,
+            reached_all_by_stamp_at: None,
+            read_back_latency: None,
         }
     }
 
@@ -517,11 +521,11 @@ pub(in crate::lab) mod tests {
         recorder.seen(1, 0, stamp(1), ms(9));
         let (full, empty) = (|| final_state(&[Some(1), None]), || final_state(&[None, None]));
         let shards = [
-            recorder.finish_keys(&[full(), full(), None], |key| key == 0),
-            recorder.finish_keys(&[None, empty(), empty()], |key| key == 1),
+            recorder.finish_shard(&[full(), full(), None], |key| key == 0),
+            recorder.finish_shard(&[None, empty(), empty()], |key| key == 1),
         ];
         assert_eq!((shards[0].lost, shards[1].lost), (0, 1));
-        let all = recorder.combine(&shards);
+        let all = recorder.combine_shards(&shards);
         assert_eq!((all.writes, all.converged, all.lost, all.unfinished), (2, 1, 1, 0));
         assert_eq!(all.converge_from_issue, Samples::new(vec![ms(7)], 1));
     }
@@ -566,19 +570,19 @@ pub(in crate::lab) mod tests {
     /// higher stamp too, and never learns of it.
     #[test]
     fn a_write_that_loses_a_conflict_arrives_only_with_its_dot() {
-        let recorder = Recorder::with(ReachedBy::Dot, 3, &plan(&[0]));
+        let recorder = Recorder::with_reached_by(ReachedBy::Dot, 3, &plan(&[0]));
         let (shard, dot) = (ShardId(0), Dot { origin: Origin(1), seq: 1 });
         recorder.issued(0, ms(5));
         recorder.acked(0, stamp(1), ms(5));
-        recorder.amend(0, |it| it.dot = Some((shard, dot)));
+        recorder.amend_trace(0, |it| it.dot = Some((shard, dot)));
         recorder.seen(0, 0, stamp(1), ms(5));
-        recorder.received(0, 0, ms(5));
+        recorder.record_dot(0, 0, ms(5));
         recorder.seen(1, 0, stamp(9), ms(2));
-        recorder.received(1, 0, ms(3_000));
+        recorder.record_dot(1, 0, ms(3_000));
         recorder.seen(2, 0, stamp(9), ms(2));
         let final_states = [final_state(&[Some(9)]), final_state(&[Some(9)]), None];
         assert_eq!(recorder.finish(&final_states).converge, Samples::new(vec![ms(2_995)], 0));
-        assert_eq!(recorder.history(&final_states).writes[0].everywhere_by_stamp, Some(ms(5)));
+        assert_eq!(recorder.history(&final_states).writes[0].reached_all_by_stamp_at, Some(ms(5)));
         let measured = recorder.finish(&[(); 3].map(|()| final_state(&[Some(9)])));
         assert_eq!((measured.converged, measured.unfinished, measured.lost), (0, 1, 0));
     }
@@ -660,7 +664,7 @@ pub(in crate::lab) mod tests {
             fingerprint: numbered(fingerprint),
         };
         let final_states = [node(1, 10), node(1, 11), node(1, 10), node(2, 20), node(3, 30)];
-        assert_eq!(diverged_nodes(&final_states.iter().collect::<Vec<_>>()), 1);
+        assert_eq!(count_diverged_nodes(&final_states.iter().collect::<Vec<_>>()), 1);
     }
 
     proptest! {
@@ -721,14 +725,14 @@ pub(in crate::lab) mod tests {
     }
 }
 
-/// Adds each item to the first group whose first item is `alike` to it, or else to a new group.
+/// Adds each item to the first group whose first item is `is_alike` to it, or else to a new group.
 pub(in crate::lab) fn groups_of<T>(
     items: impl IntoIterator<Item = T>,
-    alike: impl Fn(&T, &T) -> bool,
+    is_alike: impl Fn(&T, &T) -> bool,
 ) -> Vec<Vec<T>> {
     let mut groups: Vec<Vec<T>> = Vec::new();
     for item in items {
-        match groups.iter_mut().find(|group| alike(&group[0], &item)) {
+        match groups.iter_mut().find(|group| is_alike(&group[0], &item)) {
             Some(group) => group.push(item),
             None => groups.push(vec![item]),
         }
@@ -743,11 +747,11 @@ pub(crate) struct Observed {
     pub(crate) final_states: Vec<Option<NodeEnd>>,
     pub(crate) costs: Costs,
     /// How each write first came to each node, as far as the nodes have recorded it.
-    pub(crate) routes: Vec<DeliveryHop>,
+    pub(crate) first_deliveries: Vec<DeliveryHop>,
     /// The average number of live replicas per shard.
-    pub(crate) copies: f64,
+    pub(crate) live_replicas_per_shard: f64,
     /// Node names, by number. A node without an entry is called `n1`, `n2` and so on.
-    pub(crate) peers: Vec<String>,
+    pub(crate) node_names: Vec<String>,
     /// Error bound of the recorded times, if the nodes share no clock.
     pub(crate) clock_error: Option<Duration>,
     /// The answered reads that were checked for staleness.
@@ -755,7 +759,7 @@ pub(crate) struct Observed {
     /// The combined result, if the run was evaluated shard by shard. A node then stores only the writes of its own
     /// shards, so its arrival times are incomplete. Such a run therefore has no plots per node. Its stale reads are
     /// counted from `reads`, even in eventual mode, where they are otherwise derived from the arrival times.
-    pub(crate) by_shard: Option<Measured>,
+    pub(crate) sharded_result: Option<Measured>,
 }
 
 /// How a write first came to a node.
@@ -771,7 +775,7 @@ pub(crate) struct DeliveryHop {
 impl DeliveryHop {
     /// Converts the `arrivals` that node `to` recorded. `node_number` maps a sender's id to its number, and arrivals
     /// from senders without one are skipped.
-    pub(in crate::lab) fn all(
+    pub(in crate::lab) fn from_arrivals(
         to: usize,
         arrivals: &[Arrival],
         node_number: impl Fn(NodeId) -> Option<usize>,

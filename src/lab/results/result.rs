@@ -207,16 +207,16 @@ pub struct Percentiles {
 }
 
 impl Verdict {
-    /// Returns the verdict on a run. With `may_refuse`, unacknowledged writes are expected and do not count against it.
+    /// Returns the verdict on a run. With `expects_refusals`, unacknowledged writes are expected and do not count against it.
     /// For example, a node that is cut off in strong mode must refuse writes.
-    pub fn of(measured: &Measured, may_refuse: bool) -> Self {
+    pub fn of(measured: &Measured, expects_refusals: bool) -> Self {
         if measured.lost > 0 {
             Verdict::Lost
         } else if measured.diverged > 0 {
             Verdict::Diverged
         } else if measured.unfinished > 0 {
             Verdict::Unfinished
-        } else if measured.acked < measured.writes && !may_refuse {
+        } else if measured.acked < measured.writes && !expects_refusals {
             Verdict::Unacknowledged
         } else {
             Verdict::Ok
@@ -269,10 +269,10 @@ impl RunResult {
         costs: Costs,
     ) -> Self {
         let Spreading { eager, strategy } = configuration.spreading;
-        let cut = configuration.profile.first_cut();
+        let first_cut_at = configuration.profile.first_cut();
         // In strong mode, nodes that a partition cuts off during the load must refuse writes.
-        let may_refuse = configuration.consistency == Consistency::Strong
-            && cut.is_some_and(|cut| cut < config.issuing());
+        let expects_refusals = configuration.consistency == Consistency::Strong
+            && first_cut_at.is_some_and(|cut| cut < config.issuing());
         let per_write = |count: u64| rounded(count as f64 / measured.writes.max(1) as f64);
         let seed = config.run_seed(run);
         Self {
@@ -295,7 +295,7 @@ impl RunResult {
             messages_per_write: per_write(costs.messages),
             bytes_per_write: per_write(costs.bytes),
             seconds: rounded(costs.seconds),
-            verdict: Verdict::of(measured, may_refuse),
+            verdict: Verdict::of(measured, expects_refusals),
             run,
             seed,
             simulated: config.simulate,
@@ -321,7 +321,8 @@ impl RunResult {
     /// A rate, number of keys or value size of 0 matches every value, because a file with only the stable fields has
     /// none of them.
     pub fn same_configuration(&self, other: &Self) -> bool {
-        let agree = |mine: f64, theirs: f64| mine == theirs || mine == 0.0 || theirs == 0.0;
+        let is_equal_or_unset =
+            |mine: f64, theirs: f64| mine == theirs || mine == 0.0 || theirs == 0.0;
         self.consistency == other.consistency
             && (self.strategy, self.eager) == (other.strategy, other.eager)
             && self.profile == other.profile
@@ -329,9 +330,9 @@ impl RunResult {
             && self.interval_ms == other.interval_ms
             && self.fanout == other.fanout
             && self.simulated == other.simulated
-            && agree(self.rate, other.rate)
-            && agree(self.keys as f64, other.keys as f64)
-            && agree(self.value_bytes as f64, other.value_bytes as f64)
+            && is_equal_or_unset(self.rate, other.rate)
+            && is_equal_or_unset(self.keys as f64, other.keys as f64)
+            && is_equal_or_unset(self.value_bytes as f64, other.value_bytes as f64)
     }
 }
 
@@ -498,17 +499,17 @@ pub(crate) mod tests {
     /// The most severe finding determines the verdict.
     #[test]
     fn verdicts_are_ordered_by_severity() {
-        let verdict_of = |may_refuse, lost, diverged, unfinished, acked| {
+        let verdict_of = |expects_refusals, lost, diverged, unfinished, acked| {
             let measured = Measured::default();
             let measured = Measured { writes: 10, acked, lost, diverged, unfinished, ..measured };
-            Verdict::of(&measured, may_refuse)
+            Verdict::of(&measured, expects_refusals)
         };
         let verdict = |lost, diverged, unfinished, acked| {
             verdict_of(false, lost, diverged, unfinished, acked)
         };
-        let may_refuse = true;
-        assert_eq!(verdict_of(may_refuse, 0, 0, 0, 9), Verdict::Ok);
-        assert_eq!(verdict_of(may_refuse, 0, 0, 1, 9), Verdict::Unfinished);
+        let expects_refusals = true;
+        assert_eq!(verdict_of(expects_refusals, 0, 0, 0, 9), Verdict::Ok);
+        assert_eq!(verdict_of(expects_refusals, 0, 0, 1, 9), Verdict::Unfinished);
         assert_eq!(verdict(0, 0, 0, 10), Verdict::Ok);
         assert_eq!(verdict(0, 0, 0, 9), Verdict::Unacknowledged);
         assert_eq!(verdict(0, 0, 1, 9), Verdict::Unfinished);

@@ -57,16 +57,16 @@ impl Staleness {
     /// Computes, for every acknowledged write at every other live peer, whether a local read would miss it.
     pub(in crate::lab) fn from_arrival_times(history: &History) -> Self {
         // For each write and peer, the time from the acknowledgement to the arrival.
-        let delays = history.delays(|write| Some(write.acked?.0));
+        let delays = history.arrival_delays(|write| Some(write.ack?.0));
         let stale_after =
-            |t| StaleReads { reads: delays.len() as u64, stale: delays.above(t) as u64 };
+            |t| StaleReads { reads: delays.len() as u64, stale: delays.count_above(t) as u64 };
         // 12 steps per decade, from 10 µs to 10,000 s.
         let log_steps = (0..=108).map(|step| 1e-5 * 10f64.powf(f64::from(step) / 12.0));
         let mut curve = Vec::new();
         for t in [0.0].into_iter().chain(log_steps).map(Duration::from_secs_f64) {
             curve.extend((!delays.is_empty()).then(|| (milliseconds(t), stale_after(t).percent())));
             // `censored` counts the writes that never arrive. Once only those are missing, the curve stays flat.
-            if delays.above(t) == delays.censored() {
+            if delays.count_above(t) == delays.censored() {
                 break;
             }
         }
@@ -112,8 +112,10 @@ mod tests {
     fn a_replica_is_stale_until_it_applies_the_write() {
         let visible = [Some(0), Some(4), Some(7), Some(25), None].map(|at| vec![at.map(ms)]);
         let visible = visible.into_iter().enumerate().collect();
-        let found =
-            Staleness::from_arrival_times(&History { writes: vec![trace(0, 0, 5, 1)], visible });
+        let found = Staleness::from_arrival_times(&History {
+            writes: vec![trace(0, 0, 5, 1)],
+            arrivals_by_node: visible,
+        });
         assert_eq!(found.total, StaleReads { reads: 4, stale: 3 });
         assert!(found.curve.contains(&(1.0, 75.0)) && found.curve.contains(&(10.0, 50.0)));
         assert_eq!(found.curve.last().unwrap().1, 25.0);

@@ -98,7 +98,7 @@ impl Samples {
     }
 
     /// How many samples exceed `limit`, including the censored ones.
-    pub(in crate::lab) fn above(&self, limit: Duration) -> usize {
+    pub(in crate::lab) fn count_above(&self, limit: Duration) -> usize {
         self.len() - self.finished.partition_point(|sample| *sample <= limit)
     }
 
@@ -116,7 +116,7 @@ impl Samples {
     }
 
     /// Returns a copy that has as many censored samples as it takes to make `total` samples.
-    pub(in crate::lab) fn censored_up_to(&self, total: usize) -> Self {
+    pub(in crate::lab) fn padded_with_censored(&self, total: usize) -> Self {
         Self {
             finished: self.finished.clone(),
             censored: total.saturating_sub(self.finished.len()),
@@ -124,7 +124,7 @@ impl Samples {
     }
 
     /// Returns the finished sample at `rank`, where the slowest has rank 0.
-    pub(in crate::lab) fn slowest(&self, rank: usize) -> Option<Duration> {
+    pub(in crate::lab) fn nth_slowest(&self, rank: usize) -> Option<Duration> {
         self.finished.iter().nth_back(rank).copied()
     }
 

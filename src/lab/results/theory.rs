@@ -78,13 +78,13 @@ impl RoundsExpected {
 
 /// The most clusters (sets of phases) that are simulated. The fifth and ninety-fifth percentile of the runs' medians
 /// are then ranks 10 and 190.
-const CLUSTERS: usize = 200;
-/// How many writes are simulated in each cluster of up to [`NODES_SMALL`] nodes.
-const WRITES_SMALL: usize = 250;
+const CLUSTERS_MAX: usize = 200;
+/// How many writes are simulated in each cluster of up to [`SMALL_CLUSTER_NODES_MAX`] nodes.
+const WRITES_PER_SMALL_CLUSTER: usize = 250;
 /// Above this cluster size, a write costs more to simulate and varies less, so fewer writes are enough.
-const NODES_SMALL: usize = 32;
+const SMALL_CLUSTER_NODES_MAX: usize = 32;
 /// How many writes are simulated in each larger cluster.
-const WRITES_LARGE: usize = 8;
+const WRITES_PER_LARGE_CLUSTER: usize = 8;
 /// Large clusters vary little, so fewer of them are simulated: about this many nodes in all.
 const SIMULATED_NODES: usize = 20_000;
 
@@ -110,7 +110,11 @@ impl Model {
     /// Simulates many writes in many clusters, and returns the percentiles of their time to reach all nodes.
     pub(in crate::lab) fn expected_rounds(self, seed: u64) -> RoundsExpected {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let writes = if self.nodes <= NODES_SMALL { WRITES_SMALL } else { WRITES_LARGE };
+        let writes = if self.nodes <= SMALL_CLUSTER_NODES_MAX {
+            WRITES_PER_SMALL_CLUSTER
+        } else {
+            WRITES_PER_LARGE_CLUSTER
+        };
         let (mut pooled, mut medians) = (Vec::new(), Vec::new());
         for _ in 0..self.cluster_count() {
             let timer_phases = self.draw_phases(&mut rng);
@@ -144,7 +148,7 @@ impl Model {
 
     /// Returns how many clusters to simulate.
     fn cluster_count(self) -> usize {
-        (SIMULATED_NODES / self.nodes.max(1)).clamp(CLUSTERS / 20, CLUSTERS)
+        (SIMULATED_NODES / self.nodes.max(1)).clamp(CLUSTERS_MAX / 20, CLUSTERS_MAX)
     }
 
     /// Draws each node's timer phase, as a fraction of the period.
@@ -160,12 +164,12 @@ impl Model {
         let (n, fanout) = (self.nodes as f64, self.classic_fanout.unwrap_or(1) as f64);
         // The rounds of the final phase. Each raises the uninformed share to the power `fanout + 1`.
         let final_rounds = n.ln().max(1.0).log(fanout + 1.0);
-        let leading = match self.strategy {
+        let leading_terms = match self.strategy {
             Strategy::Push => n.log(fanout + 1.0) + n.ln() / fanout,
             Strategy::Pull => n.log(fanout + 1.0) + final_rounds,
             Strategy::PushPull => n.log(2.0 * fanout + 1.0) + final_rounds,
         };
-        leading.max(1.0)
+        leading_terms.max(1.0)
     }
 
     /// Returns the delays from the start of a round until the initiator sends its delta, and until the partner does.
@@ -186,27 +190,28 @@ impl Model {
     /// Simulates one write, issued at a random instant at a random node. Returns when each node has it, counted from
     /// the issue.
     fn arrivals(self, phases: &[f64], rng: &mut fastrand::Rng) -> Vec<f64> {
-        let (nodes, issued) = (self.nodes, rng.f64());
+        let (nodes, issued_at) = (self.nodes, rng.f64());
         if nodes < 2 {
             return Vec::new();
         }
         // The time from the issue to a node's next round. Synchronous rounds all have phase 0.
         let wait =
-            |phase: f64| (self.classic_fanout.map_or(phase, |_| 0.0) - issued).rem_euclid(1.0);
-        let mut order: Vec<(f64, usize)> = phases.iter().map(|it| wait(*it)).zip(0..).collect();
-        order.sort_unstable_by(|(one, _), (other, _)| one.total_cmp(other));
+            |phase: f64| (self.classic_fanout.map_or(phase, |_| 0.0) - issued_at).rem_euclid(1.0);
+        let mut firing_order: Vec<(f64, usize)> =
+            phases.iter().map(|it| wait(*it)).zip(0..).collect();
+        firing_order.sort_unstable_by(|(one, _), (other, _)| one.total_cmp(other));
         let mut cycles: Vec<PartnerCycle> =
-            (0..nodes).map(|_| PartnerCycle::midway(nodes, rng)).collect();
+            (0..nodes).map(|_| PartnerCycle::at_random_position(nodes, rng)).collect();
         let mut arrival_times = vec![f64::INFINITY; nodes];
         arrival_times[rng.usize(..nodes)] = 0.0;
         let (push_delay, pull_delay) = self.send_delays();
         // Rounds that are already in progress when the write is issued can carry it too.
         let mut round = -push_delay.max(pull_delay).ceil();
         while round < latest(&arrival_times) {
-            for &(wait, node) in &order {
+            for &(wait, node) in &firing_order {
                 if self.classic_fanout.is_some() {
                     // Synchronous rounds choose partners independently, so start a new permutation.
-                    cycles[node].left = 0;
+                    cycles[node].remaining_count = 0;
                 }
                 for _ in 0..self.classic_fanout.unwrap_or(1).clamp(1, nodes - 1) {
                     let partner = cycles[node].next(node, nodes, rng);
@@ -275,7 +280,7 @@ pub(in crate::lab) fn rumor_residue(k: u8) -> f64 {
 /// A node's position in a random permutation of its partners. The permutation is generated lazily.
 struct PartnerCycle {
     /// How many partners the permutation still holds.
-    left: usize,
+    remaining_count: usize,
     /// The partners drawn since the simulation began, which must not repeat until the permutation is used up.
     drawn: Vec<usize>,
 }
@@ -283,17 +288,17 @@ struct PartnerCycle {
 impl PartnerCycle {
     /// Starts at a random position in a permutation. The partners that were drawn before it need not be known: those
     /// that remain are a random subset in random order, so any distinct random draws will do.
-    fn midway(nodes: usize, rng: &mut fastrand::Rng) -> Self {
-        Self { left: rng.usize(1..nodes), drawn: Vec::new() }
+    fn at_random_position(nodes: usize, rng: &mut fastrand::Rng) -> Self {
+        Self { remaining_count: rng.usize(1..nodes), drawn: Vec::new() }
     }
 
     /// Draws the next partner of `node`, and starts a new permutation if this one is used up.
     fn next(&mut self, node: usize, nodes: usize, rng: &mut fastrand::Rng) -> usize {
-        if self.left == 0 {
-            self.left = nodes - 1;
+        if self.remaining_count == 0 {
+            self.remaining_count = nodes - 1;
             self.drawn.clear();
         }
-        self.left -= 1;
+        self.remaining_count -= 1;
         loop {
             let partner = other_than(node, nodes, rng);
             if !self.drawn.contains(&partner) {

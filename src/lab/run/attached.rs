@@ -22,9 +22,9 @@ use std::sync::Arc;
 
 use futures_lite::future;
 
-use crate::lab::plan::axes::{Axes, Method};
+use crate::lab::plan::axes::{Axes, GossipMethod};
 use crate::lab::plan::config::{CompareConfig, Consistency, Links, Spreading};
-use crate::lab::plan::point::{ATTACHED, Point};
+use crate::lab::plan::point::{ATTACHED_PROFILE_NAME, Point};
 use crate::lab::results::finished::{Measurements, Run};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
@@ -121,7 +121,7 @@ pub(crate) struct Attached<'a> {
     /// The parameters to vary. For an empty list, the cluster keeps its own setting.
     pub(crate) axes: &'a Axes,
     /// Receives the progress updates.
-    pub(crate) report: &'a (dyn Fn(Update<'_>) + Sync),
+    pub(crate) on_update: &'a (dyn Fn(Update<'_>) + Sync),
 }
 
 impl Attached<'_> {
@@ -160,14 +160,14 @@ impl Attached<'_> {
             }
             // The caller reports `NotRestored`. After any other error, the nodes may not have got the request to close.
             Ok(()) | Err(AttachError::NotRestored) => {}
-            Err(_) => self.announce(
+            Err(_) => self.notify_and_note(
                 format!("The nodes undo the comparison when their lease ends, in {LEASE:?}."),
                 measurements,
             ),
         }
         // If both failed, the unrestored cluster is the error to return, and the other error becomes a note.
         if let (Err(error), Err(AttachError::NotRestored)) = (&result, &close_result) {
-            self.announce(format!("Stopped early: {error}."), measurements);
+            self.notify_and_note(format!("Stopped early: {error}."), measurements);
             return close_result;
         }
         result.and(close_result)
@@ -192,15 +192,15 @@ impl Attached<'_> {
         }
         let Some(cluster) = descriptions.remove(&COORDINATOR).filter(|_| !descriptions.is_empty())
         else {
-            let why = "the node reaches no peer: start another and check `quorumor members`";
-            return Err(AttachError::Refused(why.to_owned()));
+            let message = "the node reaches no peer: start another and check `quorumor members`";
+            return Err(AttachError::Refused(message.to_owned()));
         };
         self.check_shards(&cluster, measurements)?;
         self.check_experiment(&session, &cluster, measurements)?;
-        self.announce_absent(&session, &cluster, measurements)?;
+        self.check_absent(&session, &cluster, measurements)?;
         // Nodes report when each write's dot arrives only from wire level 26.
         if !session.reports_dots() {
-            self.announce(OLD_WIRE_LEVEL_WARNING.to_owned(), measurements);
+            self.notify_and_note(OLD_WIRE_LEVEL_WARNING.to_owned(), measurements);
         }
 
         // The report shows the coordinator's gossip settings, so note the peers that have others.
@@ -251,7 +251,7 @@ impl Attached<'_> {
         let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
         // `question` is the named comparison that the user asked for, as in `compare failover`.
         if measurements.question.as_deref() == Some("failover") {
-            let refuse = |why: &str| Err(AttachError::Refused(why.to_owned()));
+            let refuse = |message: &str| Err(AttachError::Refused(message.to_owned()));
             if self.points(cluster, session.names().len()).len() * self.config.runs > 1 {
                 return refuse(
                     "one failure shows one run: give each flag a single value, and leave out --runs",
@@ -274,18 +274,18 @@ impl Attached<'_> {
         // Level 28 (release 0.9.0) added the timing of reads, and a different value for each write. Older nodes write
         // the same value every time. That distorts a run if the value has at least `VALUE_BYTES_MIN`, because such a
         // value is sent to each peer only once.
-        } else if session.level < LEVEL_28 && !self.axes.read_at.is_empty() {
+        } else if session.wire_level < LEVEL_28 && !self.axes.read_at.is_empty() {
             return Err(AttachError::Refused(
                 "timing reads needs wire level 28: finish the upgrade".to_owned(),
             ));
-        } else if session.level < LEVEL_28 && self.config.value_bytes >= VALUE_BYTES_MIN {
-            self.announce(EQUAL_VALUES_WARNING.to_owned(), measurements);
+        } else if session.wire_level < LEVEL_28 && self.config.value_bytes >= VALUE_BYTES_MIN {
+            self.notify_and_note(EQUAL_VALUES_WARNING.to_owned(), measurements);
         }
         Ok(())
     }
 
     /// Reports the unreachable members. If the comparison switches modes, fails unless they are a minority.
-    fn announce_absent<R: MemberRpc>(
+    fn check_absent<R: MemberRpc>(
         &self,
         session: &Session<'_, R>,
         cluster: &Description,
@@ -302,14 +302,14 @@ impl Attached<'_> {
                  majority: start them, or leave out --consistency. Nothing was changed"
             )));
         }
-        self.announce(format!("Unreachable and not measured: {names}."), measurements);
+        self.notify_and_note(format!("Unreachable and not measured: {names}."), measurements);
         if self.switches_mode(cluster) {
             let sentence = format!(
                 "The switch to strong mode leaves out {names} ({count} of {members} members). \
                  Writes that only they hold merge when they return, and lose any conflict with a \
                  strong write."
             );
-            self.announce(sentence, measurements);
+            self.notify_and_note(sentence, measurements);
         }
         Ok(())
     }
@@ -344,14 +344,16 @@ impl Attached<'_> {
                     .max()
                     .unwrap_or(epoch);
             }
-            let method =
-                Method { rumor: point.conditions.rumor, ..point.configuration.spreading.into() };
+            let method = GossipMethod {
+                rumor_k: point.conditions.rumor,
+                ..point.configuration.spreading.into()
+            };
             if !self.axes.methods.is_empty() && current_method.replace(method) != Some(method) {
                 self.notify(&format!("Switching the cluster to strategy {method}."));
             }
             let layout = cluster.structure.and_then(|it| it.layout);
             let layout = layout.and_then(|(shards, replicas)| Layout::new(shards, replicas).ok());
-            let variation = self.variation(point, session, layout);
+            let variation = self.overrides_for(point, session, layout);
             let runner = Runner {
                 session,
                 point,
@@ -373,7 +375,7 @@ impl Attached<'_> {
             }
             let mut delays = Delays::default();
             for run in 0..self.config.runs {
-                (self.report)(Update::Run { point, total });
+                (self.on_update)(Update::Run { point, total });
                 let run = self.run_once(&runner, run, (mode, epoch), &mut delays).await?;
                 measurements.runs.push(run);
             }
@@ -403,13 +405,18 @@ impl Attached<'_> {
         session: &Session<'_, R>,
         cluster: &Description,
     ) -> Result<(), AttachError> {
-        let restore = self.switches_mode(cluster).then_some((cluster.mode, cluster.epoch));
+        let mode_to_restore = self.switches_mode(cluster).then_some((cluster.mode, cluster.epoch));
         // The reads of a run use additional keys.
         let keys = self.config.keys + READ_KEYS;
         // The nodes need the absent members only in order to leave them out of a mode switch.
-        let absent =
-            session.absent().iter().filter(|_| restore.is_some()).map(|(id, _)| *id).collect();
-        let terms = SessionTerms { coordinator: self.coordinator, keys, restore, absent };
+        let absent = session
+            .absent()
+            .iter()
+            .filter(|_| mode_to_restore.is_some())
+            .map(|(id, _)| *id)
+            .collect();
+        let terms =
+            SessionTerms { coordinator: self.coordinator, keys, restore: mode_to_restore, absent };
         // `OpenHidden` keeps the probe keys out of clients' sight, but older nodes do not know that command.
         let open =
             if session.reports_dots() { Command::OpenHidden(terms) } else { Command::Open(terms) };
@@ -484,7 +491,7 @@ impl Attached<'_> {
     /// Returns the settings that the nodes must override for `point`, or `None` if there are none: the time between
     /// rounds, the fan-out, the *overlay* (topology and rumor mongering), and the copies that a write waits for. The
     /// strategy is passed separately.
-    fn variation<R: MemberRpc>(
+    fn overrides_for<R: MemberRpc>(
         &self,
         point: &Point,
         session: &Session<'_, R>,
@@ -511,7 +518,8 @@ impl Attached<'_> {
     /// Returns the user's workload with the cluster's own mode, size and gossip settings.
     fn config_for(&self, cluster: &Description, nodes: usize) -> CompareConfig {
         let (strategy, eager) = cluster.spreading;
-        let profile = Profile::parse(ATTACHED, "description = 'The links of a running cluster'");
+        let profile =
+            Profile::parse(ATTACHED_PROFILE_NAME, "description = 'The links of a running cluster'");
         let profile = Arc::new(profile.expect("a well-formed profile"));
         CompareConfig {
             consistency: vec![to_consistency(cluster.mode)],
@@ -525,18 +533,18 @@ impl Attached<'_> {
 
     /// Whether any requested mode differs from the cluster's current one.
     fn switches_mode(&self, cluster: &Description) -> bool {
-        self.axes.levels.iter().any(|level| level.mode != to_consistency(cluster.mode))
+        self.axes.consistencies.iter().any(|level| level.mode != to_consistency(cluster.mode))
     }
 
     /// Shows a message now, and also saves it in the report.
-    fn announce(&self, sentence: String, measurements: &mut Measurements) {
+    fn notify_and_note(&self, sentence: String, measurements: &mut Measurements) {
         self.notify(&sentence);
         measurements.notes.push(sentence);
     }
 
     /// Shows a progress message that is not saved in the report.
     fn notify(&self, sentence: &str) {
-        (self.report)(Update::Notice(sentence));
+        (self.on_update)(Update::Notice(sentence));
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_lite::{StreamExt, future};
 use futures_util::stream::FuturesUnordered;
 
-use crate::lab::plan::mix::{APPENDED, Mix};
+use crate::lab::plan::mix::{APPENDED_BYTES, Mix};
 use crate::lab::plan::point::{Guarantee, Point};
 use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::workload::{PlannedWrite, key_name, write_number};
@@ -41,13 +41,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// An answered read of the load: a writer's read of its own write, or a read of a YCSB workload.
 pub(in crate::lab) struct AnsweredRead {
     /// The stamp of the write that the read should see: the client's own, or else the key's highest acknowledged stamp.
-    pub(in crate::lab) expected: Option<Stamp>,
-    pub(in crate::lab) took: Duration,
+    pub(in crate::lab) expected_stamp: Option<Stamp>,
+    pub(in crate::lab) latency: Duration,
     /// Whether the read, and the client's write if any, each took at most [`AVAILABLE_WITHIN`].
     pub(in crate::lab) is_in_time: bool,
     /// The number of the write whose value the read returned. `None` if there was no value, or one from before the
     /// load.
-    pub(in crate::lab) found: Option<usize>,
+    pub(in crate::lab) found_write: Option<usize>,
 }
 
 /// What all clients of a run share. Nodes are identified by their numbers in the `testbed`.
@@ -57,7 +57,7 @@ pub(in crate::lab) struct Clients<'a, B> {
     pub(in crate::lab) run_state: &'a RunState,
     pub(in crate::lab) placement: &'a Placement,
     /// The highest acknowledged stamp of each key, by key number. It is kept only for workloads with readers.
-    pub(in crate::lab) latest_acked: Mutex<BTreeMap<usize, Stamp>>,
+    pub(in crate::lab) highest_acked_stamps: Mutex<BTreeMap<usize, Stamp>>,
 }
 
 impl<B: Testbed> Clients<'_, B> {
@@ -77,11 +77,11 @@ impl<B: Testbed> Clients<'_, B> {
             if nodes.iter().any(|node| outages.stays_up(*node)) {
                 nodes.retain(|node| outages.stays_up(*node));
             }
-            // All appends come from one writer, so they all count as client 0 and pick the same node. `rng(client)`
+            // All appends come from one writer, so they all count as client 0 and pick the same node. `client_rng(client)`
             // later chooses the node to read at. The bitwise NOT gives this choice an independent seed.
             let client = if self.is_append_workload() { 0 } else { operation.index };
             PlannedWrite {
-                node: self.rng(!client).choice(nodes).unwrap_or(operation.node),
+                node: self.client_rng(!client).choice(nodes).unwrap_or(operation.node),
                 ..operation
             }
         };
@@ -90,13 +90,13 @@ impl<B: Testbed> Clients<'_, B> {
         let (mut reads_of_writers, reads_of_readers) = future::zip(
             open_loop(
                 testbed,
-                schedule(&self.run_state.plan),
+                schedule(&self.run_state.planned_writes),
                 |write| self.run_writer(reassign(write), outages),
                 deadline,
             ),
             open_loop(
                 testbed,
-                schedule(&self.run_state.reads),
+                schedule(&self.run_state.planned_reads),
                 |read| self.run_reader(reassign(read), outages),
                 deadline,
             ),
@@ -108,13 +108,14 @@ impl<B: Testbed> Clients<'_, B> {
 
     /// Gives each key of the load a first value. Returns whether all were acknowledged.
     pub(in crate::lab) async fn store_load_keys(&self) -> bool {
-        let RunState { plan, reads, workload, .. } = self.run_state;
-        let keys: BTreeSet<_> = plan.iter().chain(reads).map(|it| it.key).collect();
+        let RunState { planned_writes, planned_reads, workload, .. } = self.run_state;
+        let keys: BTreeSet<_> =
+            planned_writes.iter().chain(planned_reads).map(|it| it.key).collect();
         let times = (0..).map(|index| Duration::from_secs_f64(f64::from(index) / workload.rate));
         let count = keys.len();
         // These values are numbered after the load's writes, so that a read cannot mistake them for one.
         let set = |key| async move {
-            self.testbed.set(0, &key_name(key), &workload.value(plan.len() + key)).await
+            self.testbed.set(0, &key_name(key), &workload.value(planned_writes.len() + key)).await
         };
         let keys = times.zip(keys).collect();
         open_loop(self.testbed, keys, set, FORMING_TIME_MAX).await.len() == count
@@ -122,12 +123,17 @@ impl<B: Testbed> Clients<'_, B> {
 
     /// Gives the cluster `--keys` keys that the load does not touch.
     pub(in crate::lab) async fn store_background_keys(&self) {
-        let (config, RunState { workload, plan, .. }) = (&self.point.config, self.run_state);
+        let (config, RunState { workload, planned_writes, .. }) =
+            (&self.point.config, self.run_state);
         let keys =
             (0..config.keys).map(|key| (Duration::from_secs_f64(key as f64 / config.rate), key));
         let set = |key| async move {
             self.testbed
-                .set(0, format!("base{key:012}").as_bytes(), &workload.value(plan.len() + key))
+                .set(
+                    0,
+                    format!("base{key:012}").as_bytes(),
+                    &workload.value(planned_writes.len() + key),
+                )
                 .await
         };
         open_loop(self.testbed, keys.collect(), set, config.deadline).await;
@@ -139,14 +145,14 @@ impl<B: Testbed> Clients<'_, B> {
         let (testbed, nodes) = (self.testbed, &self.testbed.running());
         let count = if nodes.len() < 2 { 0 } else { PROBES };
         let probe = |number: u32| async move {
-            let mut rng = self.rng(number as usize);
+            let mut rng = self.client_rng(number as usize);
             let (key, writer) = (format!("read-probe{number}"), rng.usize(..nodes.len()));
             let reader = nodes[(writer + rng.usize(1..nodes.len())) % nodes.len()];
             testbed.set(nodes[writer], key.as_bytes(), b"probe").await?;
-            let acked = testbed.now();
+            let acked_at = testbed.now();
             let delay_ms = PROBE_DELAYS_MS[number as usize % PROBE_DELAYS_MS.len()];
             testbed.sleep(Duration::from_millis(delay_ms)).await;
-            let after = testbed.now().since(acked);
+            let after = testbed.now().since(acked_at);
             Some(Read { after, stale: testbed.get(reader, key.as_bytes()).await?.is_none() })
         };
         open_loop(
@@ -164,27 +170,27 @@ impl<B: Testbed> Clients<'_, B> {
         let Self { testbed, point, run_state, placement, .. } = *self;
         let key = key_name(write.key);
         let value = (!self.is_append_workload()).then(|| run_state.workload.value(write.index));
-        let issued = run_state.elapsed(testbed.now());
-        run_state
-            .recorder
-            .amend(write.index, |trace| (trace.planned, trace.issued) = (write, Some(issued)));
+        let issued_at = run_state.elapsed(testbed.now());
+        run_state.recorder.amend_trace(write.index, |trace| {
+            (trace.planned, trace.issued_at) = (write, Some(issued_at))
+        });
         let written = match value {
             Some(value) => testbed.set(write.node, &key, &value).await?,
-            None => testbed.append(write.node, &key, APPENDED).await?,
+            None => testbed.append(write.node, &key, APPENDED_BYTES).await?,
         };
         let replicas = &placement.shards.get(usize::from(written.shard.0))?.replicas;
         if point.conditions.guarantee == Some(Guarantee::Majority) && replicas.len() > 1 {
             // The writer's own copy and `replicas.len() / 2` others are a majority.
             testbed.wait_copies(write.node, written, replicas.len() / 2, replicas).await;
         }
-        let acked = run_state.elapsed(testbed.now());
-        run_state.recorder.acked(write.index, written.stamp, acked);
+        let acked_at = run_state.elapsed(testbed.now());
+        run_state.recorder.acked(write.index, written.stamp, acked_at);
         run_state
             .recorder
-            .amend(write.index, |trace| trace.dot = Some((written.shard, written.dot)));
+            .amend_trace(write.index, |trace| trace.dot = Some((written.shard, written.dot)));
         if point.conditions.has_readers() {
-            let mut latest_acked = self.latest_acked.lock();
-            let stamp = latest_acked.entry(write.key).or_insert(written.stamp);
+            let mut highest_acked_stamps = self.highest_acked_stamps.lock();
+            let stamp = highest_acked_stamps.entry(write.key).or_insert(written.stamp);
             *stamp = written.stamp.max(*stamp);
         }
         if !point.conditions.reads_back {
@@ -196,18 +202,20 @@ impl<B: Testbed> Clients<'_, B> {
         let reader = match point.conditions.read_at {
             Some(role) => self.node_with_role(role, write, outages)?,
             None => self
-                .rng(write.index)
+                .client_rng(write.index)
                 .choice(other_replicas.collect::<Vec<_>>())
                 .unwrap_or(write.node),
         };
         if point.conditions.guarantee == Some(Guarantee::Session) {
             testbed.wait_visible(reader, written).await;
         }
-        let found = self.read(reader, &key).await?;
-        let took = run_state.elapsed(testbed.now()).saturating_sub(acked);
-        run_state.recorder.amend(write.index, |trace| trace.read = Some(took));
-        let is_in_time = took.max(acked.saturating_sub(issued)) <= AVAILABLE_WITHIN;
-        Some(AnsweredRead { expected: Some(written.stamp), took, is_in_time, found })
+        let found_write = self.read(reader, &key).await?;
+        let latency = run_state.elapsed(testbed.now()).saturating_sub(acked_at);
+        run_state
+            .recorder
+            .amend_trace(write.index, |trace| trace.read_back_latency = Some(latency));
+        let is_in_time = latency.max(acked_at.saturating_sub(issued_at)) <= AVAILABLE_WITHIN;
+        Some(AnsweredRead { expected_stamp: Some(written.stamp), latency, is_in_time, found_write })
     }
 
     /// A client that only reads.
@@ -216,11 +224,16 @@ impl<B: Testbed> Clients<'_, B> {
             Some(role) => self.node_with_role(role, read, outages)?,
             None => read.node,
         };
-        let expected = self.latest_acked.lock().get(&read.key).copied();
-        let began = self.testbed.now();
-        let found = self.read(node, &key_name(read.key)).await?;
-        let took = self.testbed.now().since(began);
-        Some(AnsweredRead { expected, took, is_in_time: took <= AVAILABLE_WITHIN, found })
+        let expected_stamp = self.highest_acked_stamps.lock().get(&read.key).copied();
+        let began_at = self.testbed.now();
+        let found_write = self.read(node, &key_name(read.key)).await?;
+        let latency = self.testbed.now().since(began_at);
+        Some(AnsweredRead {
+            expected_stamp,
+            latency,
+            is_in_time: latency <= AVAILABLE_WITHIN,
+            found_write,
+        })
     }
 
     /// Reads a key. Returns `None` if the read was refused. Otherwise returns the number of the write whose value it
@@ -230,7 +243,11 @@ impl<B: Testbed> Clients<'_, B> {
             Some(ReadAt::Local) => self.testbed.get_locally(node, key).await?,
             _ => self.testbed.get(node, key).await?,
         };
-        Some(value.and_then(|it| write_number(&it)).filter(|it| *it < self.run_state.plan.len()))
+        Some(
+            value
+                .and_then(|it| write_number(&it))
+                .filter(|it| *it < self.run_state.planned_writes.len()),
+        )
     }
 
     /// Returns a random node that has this role in the shard of the client's key. It prefers nodes that are not
@@ -238,14 +255,14 @@ impl<B: Testbed> Clients<'_, B> {
     fn node_with_role(
         &self,
         role: ReadAt,
-        client: PlannedWrite,
+        operation: PlannedWrite,
         outages: &Outages,
     ) -> Option<usize> {
-        let shard = self.point.layout().unwrap_or(Layout::ONE).shard_of(&key_name(client.key));
+        let shard = self.point.layout().unwrap_or(Layout::ONE).shard_of(&key_name(operation.key));
         let shard = self.placement.shards.get(usize::from(shard.0))?;
         let mut nodes = readers::with_role(self.testbed, shard, role);
-        self.rng(client.index).shuffle(&mut nodes);
-        nodes.into_iter().min_by_key(|node| (!outages.stays_up(*node), *node == client.node))
+        self.client_rng(operation.index).shuffle(&mut nodes);
+        nodes.into_iter().min_by_key(|node| (!outages.stays_up(*node), *node == operation.node))
     }
 
     fn is_append_workload(&self) -> bool {
@@ -254,7 +271,7 @@ impl<B: Testbed> Clients<'_, B> {
 
     /// Returns a generator that depends only on the run's seed and on `client`, so that no choice depends on the order
     /// in which clients run.
-    fn rng(&self, client: usize) -> fastrand::Rng {
+    fn client_rng(&self, client: usize) -> fastrand::Rng {
         fastrand::Rng::with_seed(self.run_state.workload.seed.rotate_left(32) ^ client as u64)
     }
 }

@@ -47,7 +47,7 @@ pub use crate::lab::error::MeasureError;
 /// The number of concurrent handshakes is this budget divided by the number of link ends, n × (n − 1). That gives 2 at
 /// 100 nodes, and 33 at 25. All nodes use one network thread, and a burst of handshakes that delays it makes their
 /// failure detectors suspect each other.
-const HANDSHAKE_BUDGET: usize = 20_000;
+const HANDSHAKES_TIMES_LINK_ENDS_MAX: usize = 20_000;
 const CONCURRENT_HANDSHAKES_MIN: usize = 2;
 
 /// How long the failure detector still gossips after linking, for each node of the cluster.
@@ -89,7 +89,7 @@ pub(crate) async fn measure_point(
 ) -> Result<Run, RunError> {
     let testbed = RealTestbed::new(point, Arc::new(RunState::new(point, run)))?;
     let measured = Box::pin(async {
-        for node in 0..point.initial_nodes() {
+        for node in 0..point.initial_node_count() {
             testbed.launch(node).await?;
         }
         let mut run = driver::measure(&testbed, point, &testbed.run_state).await?;
@@ -119,7 +119,7 @@ struct Observer {
 
 impl Recording for Observer {
     fn event(&self, now: Time, event: &Event) {
-        self.run_state.observe(self.number, now, event);
+        self.run_state.observe_event(self.number, now, event);
     }
 
     fn vector(&self, now: Time, shard: ShardId, vector: &VersionVector) {
@@ -141,12 +141,12 @@ struct RealTestbed<'a> {
     nodes: Vec<Mutex<Option<Node>>>,
     /// The silenced nodes, which still run but are cut off from the network. Each has its traffic counters from the
     /// moment that it was silenced.
-    silent: Mutex<BTreeMap<usize, (Node, Sent)>>,
+    silenced_nodes: Mutex<BTreeMap<usize, (Node, TrafficCounters)>>,
     /// A network profile names nodes by number, and the run chooses which node is the profile's node 0. This is that
     /// node's index in `nodes`. It swaps numbers with the node at index 0, and every other node's number is its index.
     profile_node_zero: Mutex<usize>,
     /// Holds the data directories. Nodes have them only if one joins or returns after the load.
-    folder: Option<TempDir>,
+    data_folder: Option<TempDir>,
     /// Held while a node starts or stops, because that node may then write files although it is not in `nodes`.
     start_stop_lock: async_lock::Mutex<()>,
 }
@@ -164,10 +164,10 @@ impl<'a> RealTestbed<'a> {
             overlay: point.overlay(identities.iter().map(NodeIdentity::node_id).collect()),
             nodes: identities.iter().map(|_| Mutex::default()).collect(),
             identities,
-            silent: Mutex::default(),
+            silenced_nodes: Mutex::default(),
             profile_node_zero: Mutex::default(),
             start_stop_lock: async_lock::Mutex::default(),
-            folder: point.conditions.joiner.map(|_| tempfile::tempdir()).transpose()?,
+            data_folder: point.conditions.joiner.map(|_| tempfile::tempdir()).transpose()?,
         })
     }
 
@@ -192,11 +192,12 @@ impl<'a> RealTestbed<'a> {
             NodeConfig::new(format!("n{}", number + 1), self.identities[number].clone());
         node_config.secret = Some(self.secret.clone());
         if self.point.is_strong() {
-            (node_config.consistency, node_config.voters) = (Mode::Strong, self.point.voters());
+            (node_config.consistency, node_config.voters) =
+                (Mode::Strong, self.point.voter_count());
         }
         // A node that expects peers does not bootstrap a cluster alone. That applies to all but the first node of a
         // partitioned cluster, and to a node that joins after the others.
-        let joins_late = number >= self.point.initial_nodes();
+        let joins_late = number >= self.point.initial_node_count();
         node_config.expects_peers = (layout.is_some() && number > 0) || joins_late;
         node_config.strategy = configuration.spreading.strategy;
         node_config.eager = configuration.spreading.eager;
@@ -210,8 +211,10 @@ impl<'a> RealTestbed<'a> {
             Emulation::new((*configuration.profile).clone(), number, seed)
                 .sharing_medium_with(first_emulation.as_ref()),
         );
-        node_config.storage =
-            self.folder.as_ref().map(|it| StorageConfig::new(it.path().join(&node_config.name)));
+        node_config.storage = self
+            .data_folder
+            .as_ref()
+            .map(|it| StorageConfig::new(it.path().join(&node_config.name)));
         let options = StartOptions {
             // This is the zero of the node's clock, not the epoch of a mode.
             epoch: Some(self.clock_zero),
@@ -250,7 +253,7 @@ impl<'a> RealTestbed<'a> {
     /// Stops all nodes concurrently, because each waits briefly to notify its peers.
     async fn close(&self) {
         let mut nodes = self.running_nodes();
-        nodes.extend(self.silent.lock().values().map(|(node, _)| node.clone()));
+        nodes.extend(self.silenced_nodes.lock().values().map(|(node, _)| node.clone()));
         let mut closing: Vec<_> = nodes.iter().map(|node| Box::pin(node.close())).collect();
         poll_fn(|context| {
             closing.retain_mut(|close| close.as_mut().poll(context).is_pending());
@@ -360,13 +363,16 @@ impl Testbed for RealTestbed<'_> {
         }
     }
 
-    /// Moves the node between `nodes` and `silent`, and takes it off or onto the network.
+    /// Moves the node between `nodes` and `silenced_nodes`, and takes it off or onto the network.
     fn silence(&self, number: usize, is_silent: bool) {
-        let (mut running, mut silent) = (self.nodes[number].lock(), self.silent.lock());
-        let Some(node) = running.take().or_else(|| Some(silent.remove(&number)?.0)) else { return };
+        let (mut running, mut silenced_nodes) =
+            (self.nodes[number].lock(), self.silenced_nodes.lock());
+        let Some(node) = running.take().or_else(|| Some(silenced_nodes.remove(&number)?.0)) else {
+            return;
+        };
         node.net().set_offline(is_silent);
         if is_silent {
-            silent.insert(number, (node.clone(), sent_by(&node)));
+            silenced_nodes.insert(number, (node.clone(), traffic_of(&node)));
         } else {
             *running = Some(node);
         }
@@ -387,17 +393,17 @@ impl Testbed for RealTestbed<'_> {
         Ok(())
     }
 
-    fn sent(&self) -> Sent {
-        let mut sent: Sent = self.running_nodes().iter().flat_map(sent_by).collect();
-        sent.extend(self.silent.lock().values().flat_map(|(_, sent)| sent));
+    fn sent(&self) -> TrafficCounters {
+        let mut sent: TrafficCounters = self.running_nodes().iter().flat_map(traffic_of).collect();
+        sent.extend(self.silenced_nodes.lock().values().flat_map(|(_, sent)| sent));
         sent
     }
 }
 
 /// Traffic counters: (message kind, count, bytes).
-type Sent = Vec<(&'static str, u64, u64)>;
+type TrafficCounters = Vec<(&'static str, u64, u64)>;
 
-fn sent_by(node: &Node) -> Sent {
+fn traffic_of(node: &Node) -> TrafficCounters {
     node.sent().into_iter().map(|it| (it.kind, it.messages, it.bytes)).collect()
 }
 
@@ -406,22 +412,23 @@ async fn link_all(nodes: &[Node]) -> Result<(), MeasureError> {
     // Each link counts twice, once at each end.
     let wanted = nodes.len() * nodes.len().saturating_sub(1);
     let mut pairs = (0..nodes.len()).flat_map(|node| (0..node).map(move |peer| (node, peer)));
-    let (mut dialled, mut most_linked, mut last_progress) = (0, 0, Instant::now());
+    let (mut dial_count, mut most_linked, mut last_progress_at) = (0, 0, Instant::now());
     loop {
         let linked: usize = nodes.iter().map(|node| node.enter().shard().peers().count()).sum();
         if linked == wanted {
             return Ok(());
         }
         if linked > most_linked {
-            (most_linked, last_progress) = (linked, Instant::now());
-        } else if last_progress.elapsed() > LINKING_TIME_MAX {
+            (most_linked, last_progress_at) = (linked, Instant::now());
+        } else if last_progress_at.elapsed() > LINKING_TIME_MAX {
             return Err(MeasureError::NotLinked { linked, wanted });
         }
-        let concurrent_handshakes = (HANDSHAKE_BUDGET / wanted).max(CONCURRENT_HANDSHAKES_MIN);
-        let new_dials = (linked / 2 + concurrent_handshakes).saturating_sub(dialled);
+        let concurrent_handshakes =
+            (HANDSHAKES_TIMES_LINK_ENDS_MAX / wanted).max(CONCURRENT_HANDSHAKES_MIN);
+        let new_dials = (linked / 2 + concurrent_handshakes).saturating_sub(dial_count);
         for (node, peer) in pairs.by_ref().take(new_dials) {
             nodes[node].dial(nodes[peer].address());
-            dialled += 1;
+            dial_count += 1;
         }
         // Poll less often in a large cluster, because counting the links costs CPU time too.
         Timer::after(POLL_INTERVAL * (1 + nodes.len() as u32 / 8)).await;

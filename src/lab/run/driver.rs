@@ -55,22 +55,22 @@ pub(in crate::lab) async fn measure(
         point,
         run_state,
         placement: &placement,
-        latest_acked: Default::default(),
+        highest_acked_stamps: Default::default(),
     };
     prepare_for_load(&clients).await?;
 
     let first_shard = &placement.shards[0];
-    let first_primary = first_shard.primary(testbed).unwrap_or(first_shard.replicas[0]);
+    let initial_primary = first_shard.primary(testbed).unwrap_or(first_shard.replicas[0]);
     // Any node of the testbed may be the primary when the load starts. Network profiles, charts and exports always give
     // that node index 0, which the results label `n1`. So swap the two indexes: if the primary is the testbed's node 2,
     // this list is `[2, 1, 0, 3, …]`. A swap is its own inverse, so the list converts in both directions.
-    let mut profile_numbers: Vec<_> = (0..testbed.size()).collect();
-    profile_numbers.swap(0, first_primary);
-    let down = nodes_down(point, run_state, &placement);
-    let outages = Outages::new(point, &profile_numbers, &placement, &down);
+    let mut profile_indexes: Vec<_> = (0..testbed.size()).collect();
+    profile_indexes.swap(0, initial_primary);
+    let down_from_start = nodes_down(point, run_state, &placement);
+    let outages = Outages::new(point, &profile_indexes, &placement, &down_from_start);
     // Start the profile's schedule of partitions, and cut off the nodes that are down for the whole run.
-    testbed.start_profile(first_primary);
-    down.iter().for_each(|node| testbed.silence(*node, true));
+    testbed.start_profile(initial_primary);
+    down_from_start.iter().for_each(|node| testbed.silence(*node, true));
 
     // Apply the load, and wait for convergence. The meter shows whether this machine's CPU limited a real run.
     let traffic = || Traffic::of(testbed.sent(), point.is_strong());
@@ -81,33 +81,33 @@ pub(in crate::lab) async fn measure(
         future::zip(clients.apply_load(&outages), outages.apply(testbed, &placement)).await;
     poll_until(testbed, deadline, || replicas_agree(testbed, &placement).then_some(())).await;
     let seconds = run_state.elapsed(testbed.now()).as_secs_f64();
-    let sent = traffic().since(traffic_before);
+    let load_traffic = traffic().since(traffic_before);
     let cpu_load = cpu_meter.and_then(|meter| meter.read());
 
     // Take all measurements of the nodes' state now, because `probe_stale_reads` below writes more keys.
     let costs = Costs {
-        messages: sent.messages(),
-        bytes: sent.bytes,
-        conflicts: run_state.conflicts(),
+        messages: load_traffic.messages(),
+        bytes: load_traffic.bytes,
+        conflicts: run_state.conflict_count(),
         seconds,
     };
-    let copies = live_copies(testbed, &placement);
-    let peers = profile_numbers.iter().map(|number| format!("n{}", number + 1)).collect();
+    let live_replicas_per_shard = mean_live_replicas(testbed, &placement);
+    let node_names = profile_indexes.iter().map(|number| format!("n{}", number + 1)).collect();
     let mut observed = Observed {
         costs,
-        peers,
-        copies,
-        routes: collect_routes(testbed, &placement),
+        node_names,
+        live_replicas_per_shard,
+        first_deliveries: collect_first_deliveries(testbed, &placement),
         ..Observed::default()
     };
     // If a node serves clients until it fails, it may take with it writes that no other node has.
-    let stranded = point
+    let stranded_count = point
         .failing_node_has_clients
         .then(|| drop_stranded_writes(testbed, point, run_state, &placement, &outages));
     let by_shard = evaluate_shards(testbed, point, run_state, &placement, &mut observed);
     let memory = placement.memory_bytes(testbed);
     let mut final_placement = placement.clone();
-    final_placement.count_keys(testbed);
+    final_placement.update_key_counts(testbed);
     // The load has reads if each client reads its own write at another node, or if `--workload` includes some.
     let load_has_reads = point.conditions.reads_back || point.conditions.has_readers();
     if load_has_reads {
@@ -121,10 +121,10 @@ pub(in crate::lab) async fn measure(
     }
 
     let mut run = Run::new(point, run_state.run, &run_state.recorder, observed);
-    run.detail.stranded = stranded;
+    run.detail.stranded = stranded_count;
     run.traces
         .iter_mut()
-        .for_each(|trace| trace.planned.node = profile_numbers[trace.planned.node]);
+        .for_each(|trace| trace.planned.node = profile_indexes[trace.planned.node]);
     run.detail.busy_percent = cpu_load.as_ref().map(|load| load.busy_percent);
     run.detail.measures.queued_percent = cpu_load.map(|load| load.queued_percent);
     let voters = Some(first_shard.voters.len()).filter(|count| *count > 0);
@@ -138,9 +138,9 @@ pub(in crate::lab) async fn measure(
             shape,
             &final_placement,
             &memory,
-            sent,
+            load_traffic,
             &by_shard,
-            point.may_refuse(),
+            point.expects_refusals(),
             &run.result,
         )
     });
@@ -157,14 +157,14 @@ pub(in crate::lab) async fn measure(
 /// Links the nodes and waits until every shard is placed and takes requests.
 async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunError> {
     testbed.link().await?;
-    let is_in_mode = |shard: &ShardNodes| {
+    let has_wanted_voters = |shard: &ShardNodes| {
         // A shard has voters if and only if it is in strong mode.
         let has_voters = !shard.voters.is_empty();
         has_voters == point.is_strong()
             && shard.voters.len() >= point.conditions.voters_wanted.unwrap_or(0)
     };
     let formed_placement =
-        || Placement::read(testbed).filter(|it| it.shards.iter().all(is_in_mode));
+        || Placement::read(testbed).filter(|it| it.shards.iter().all(has_wanted_voters));
     let placement = match poll_until(testbed, FORMING_TIME_MAX, formed_placement).await {
         Some(placement) => placement,
         None if point.layout().is_some() => return Err(RunError::NotFormed),
@@ -204,7 +204,7 @@ async fn prepare_for_load(clients: &Clients<'_, impl Testbed>) -> Result<(), Run
         clients.store_background_keys().await;
         poll_until(testbed, deadline, || replicas_agree(testbed, placement).then_some(())).await;
         if joiner == Joiner::Returning {
-            if point.has_late_joiner {
+            if point.starts_after_forming {
                 // The cluster was formed without the last node, which has not been started yet. It must join the
                 // cluster once, so that it can return later.
                 testbed.start(last_node).await?;
@@ -229,7 +229,7 @@ fn nodes_down(point: &Point, run_state: &RunState, placement: &Placement) -> Vec
 }
 
 /// The mean number of running replicas per shard.
-fn live_copies(hosts: &impl Hosts, placement: &Placement) -> f64 {
+fn mean_live_replicas(hosts: &impl Hosts, placement: &Placement) -> f64 {
     let live = placement
         .shards
         .iter()
@@ -238,17 +238,17 @@ fn live_copies(hosts: &impl Hosts, placement: &Placement) -> f64 {
     live.count() as f64 / placement.shards.len() as f64
 }
 
-/// Polls until the closure returns a value, or `within` has passed.
+/// Polls until the closure returns a value, or `timeout` has passed.
 pub(in crate::lab) async fn poll_until<T>(
     testbed: &impl Testbed,
-    within: Duration,
+    timeout: Duration,
     poll: impl Fn() -> Option<T>,
 ) -> Option<T> {
-    let began = testbed.now();
+    let began_at = testbed.now();
     loop {
-        let waited = testbed.now().since(began);
+        let waited = testbed.now().since(began_at);
         match poll() {
-            None if waited < within => {}
+            None if waited < timeout => {}
             found => return found,
         }
         testbed.sleep((waited / POLL_DIVISOR).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX)).await;
@@ -296,19 +296,19 @@ fn drop_stranded_writes(
             has_write.contains(&Some(false)) && !has_write.contains(&Some(true));
         !point.is_strong() && has_failed_replica && live_replicas_lack_it
     };
-    let mut stranded = 0;
+    let mut stranded_count = 0;
     for write in &run_state.recorder.history(&[]).writes {
         let has_writer_failed =
             !outages.stays_up(write.planned.node) || hosts.id(write.planned.node).is_none();
         // Only an acknowledged write has a dot.
         if write.dot.map_or(has_writer_failed, is_stranded) {
-            stranded += usize::from(write.acked.is_some());
-            run_state
-                .recorder
-                .amend(write.planned.index, |trace| (trace.issued, trace.acked) = (None, None));
+            stranded_count += usize::from(write.ack.is_some());
+            run_state.recorder.amend_trace(write.planned.index, |trace| {
+                (trace.issued_at, trace.ack) = (None, None)
+            });
         }
     }
-    stranded
+    stranded_count
 }
 
 /// Evaluates each shard on its own replicas, and returns the results by shard. There are three cases:
@@ -329,7 +329,7 @@ fn evaluate_shards(
     let shard_of_key: Vec<_> =
         (0..run_state.workload.keys).map(|key| layout.shard_of(&key_name(key))).collect();
     let written_keys: BTreeMap<_, _> =
-        run_state.plan.iter().map(|it| (it.key, key_name(it.key))).collect();
+        run_state.planned_writes.iter().map(|it| (it.key, key_name(it.key))).collect();
     // The final state of one shard at each node, or `None` where no running replica of it exists.
     let final_states = |shard_nodes: &ShardNodes| -> Vec<_> {
         let final_state = |shard: &Shard, _| {
@@ -352,37 +352,38 @@ fn evaluate_shards(
         return vec![run_state.recorder.finish(&observed.final_states)];
     }
     let evaluate = |shard: &ShardNodes| {
-        run_state.recorder.finish_keys(&final_states(shard), |key| shard_of_key[key] == shard.id)
+        run_state.recorder.finish_shard(&final_states(shard), |key| shard_of_key[key] == shard.id)
     };
     let by_shard: Vec<_> = placement.shards.iter().map(evaluate).collect();
-    observed.by_shard = Some(run_state.recorder.combine(&by_shard));
+    observed.sharded_result = Some(run_state.recorder.combine_shards(&by_shard));
     by_shard
 }
 
 /// Returns how each write first came to each replica: from which node, and whether by a push or a round.
-fn collect_routes(hosts: &impl Hosts, placement: &Placement) -> Vec<DeliveryHop> {
-    let numbers: BTreeMap<_, _> =
+fn collect_first_deliveries(hosts: &impl Hosts, placement: &Placement) -> Vec<DeliveryHop> {
+    let node_numbers: BTreeMap<_, _> =
         (0..hosts.size()).filter_map(|node| Some((hosts.id(node)?, node))).collect();
-    let mut routes = Vec::new();
+    let mut deliveries = Vec::new();
     for (shard, node) in
         placement.shards.iter().flat_map(|it| it.replicas.iter().map(|node| (it.id, *node)))
     {
         hosts.with_shard(node, shard, |shard, _| {
-            routes.extend(DeliveryHop::all(node, shard.gossip().arrivals(), |id| {
-                numbers.get(&id).copied()
+            deliveries.extend(DeliveryHop::from_arrivals(node, shard.gossip().arrivals(), |id| {
+                node_numbers.get(&id).copied()
             }));
         });
     }
-    routes
+    deliveries
 }
 
 /// Decides whether a read was stale: it should have seen a write, and found no write or one with a lower stamp.
 fn check_staleness(read: &AnsweredRead, run_state: &RunState) -> Read {
-    let is_older_write =
-        |found| run_state.recorder.stamp(found).is_some_and(|stamp| Some(stamp) < read.expected);
+    let is_older_write = |found| {
+        run_state.recorder.acked_stamp(found).is_some_and(|stamp| Some(stamp) < read.expected_stamp)
+    };
     Read {
         after: Duration::ZERO,
-        stale: read.expected.is_some() && read.found.is_none_or(is_older_write),
+        stale: read.expected_stamp.is_some() && read.found_write.is_none_or(is_older_write),
     }
 }
 
@@ -396,7 +397,7 @@ fn record_reads(
 ) {
     let (result, measures) = (&mut run.result, &mut run.detail.measures);
     let is_acked_in_time = |trace: &&Trace| {
-        let times = trace.issued.zip(trace.acked);
+        let times = trace.issued_at.zip(trace.ack);
         times.is_some_and(|(issued, (acked, _))| acked <= issued + AVAILABLE_WITHIN)
     };
     // Availability counts the clients that were served in time. A client that writes and then reads its write is
@@ -405,19 +406,20 @@ fn record_reads(
     let (reads_issued, writers_served) = if point.conditions.reads_back {
         (result.acked, 0)
     } else {
-        (run_state.reads.len(), run.traces.iter().filter(is_acked_in_time).count())
+        (run_state.planned_reads.len(), run.traces.iter().filter(is_acked_in_time).count())
     };
     let unanswered = reads_issued.saturating_sub(reads.len());
-    let summary = Samples::new(reads.iter().map(|read| read.took).collect(), unanswered).summary();
+    let summary =
+        Samples::new(reads.iter().map(|read| read.latency).collect(), unanswered).summary();
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
-    let served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
-    let client_count = result.writes + run_state.reads.len();
+    let clients_served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
+    let client_count = result.writes + run_state.planned_reads.len();
     // This is the percentage of clients that were served in time. Despite the word "pairs" in the field's name, a
     // client that only writes or only reads counts too.
     measures.pairs_available_percent =
-        Some(rounded(100.0 * served as f64 / client_count.max(1) as f64));
+        Some(rounded(100.0 * clients_served as f64 / client_count.max(1) as f64));
     // The remaining figures are reported only by experiments that measure reads.
-    if !point.conditions.counts_reads() {
+    if !point.conditions.reports_read_metrics() {
         return;
     }
     (measures.reads, measures.reads_unanswered) = (Some(reads_issued), Some(unanswered));
@@ -427,7 +429,7 @@ fn record_reads(
         (result.messages_per_write, result.bytes_per_write) = (f64::NAN, f64::NAN);
     }
     // Unless the point expects refusals, an unanswered read is as bad as an unacknowledged write.
-    if unanswered > 0 && !point.may_refuse() {
+    if unanswered > 0 && !point.expects_refusals() {
         result.verdict = result.verdict.max(Verdict::Unacknowledged);
     }
 }
@@ -442,17 +444,18 @@ async fn measure_catch_up(
     let sent_bytes = || Traffic::of(testbed.sent(), point.is_strong()).bytes;
     let bytes_before = sent_bytes();
     testbed.start(testbed.size() - 1).await?;
-    let began = testbed.now();
+    let began_at = testbed.now();
     let elapsed_if_caught_up = || {
         Placement::read(testbed)
             .filter(|placement| replicas_agree(testbed, placement))
-            .map(|_| testbed.now().since(began))
+            .map(|_| testbed.now().since(began_at))
     };
-    let took = poll_until(testbed, point.config.deadline, elapsed_if_caught_up).await;
+    let catch_up_time = poll_until(testbed, point.config.deadline, elapsed_if_caught_up).await;
     let measures = &mut run.detail.measures;
-    measures.catch_up_ms = took.map(milliseconds);
-    measures.catch_up_bytes = took.map(|_| sent_bytes().saturating_sub(bytes_before) as f64);
-    if took.is_none() {
+    measures.catch_up_ms = catch_up_time.map(milliseconds);
+    measures.catch_up_bytes =
+        catch_up_time.map(|_| sent_bytes().saturating_sub(bytes_before) as f64);
+    if catch_up_time.is_none() {
         run.result.verdict = run.result.verdict.max(Verdict::Unfinished);
     }
     Ok(())

@@ -27,7 +27,7 @@ use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::operation::Mode;
 use crate::server::rpc::probe::{Command, Echoes, Outcome};
 use crate::server::rpc::{Request, Response};
-use crate::text::{distinguish, printable};
+use crate::text::{make_names_unique, printable};
 
 /// The number of pings in the whole test. They are divided among the pairs of members, within the bounds below.
 const PINGS_TOTAL: usize = 15_000;
@@ -218,7 +218,7 @@ impl<R: MemberRpc> LinkTest<'_, R> {
             return Err(AttachError::Unreachable("the node does not answer".to_owned()));
         };
         self.names = cluster.members.iter().map(|(id, name)| (*id, printable(name))).collect();
-        distinguish(self.names.iter_mut().map(|(id, name)| (*id, name)));
+        make_names_unique(self.names.iter_mut().map(|(id, name)| (*id, name)));
         self.names.entry(coordinator).or_insert_with(|| coordinator.to_string());
         let mut participants = Vec::new();
         // `levels` has the wire level of each member that the coordinator reaches. The test's commands need level 28.

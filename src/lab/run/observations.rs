@@ -20,16 +20,16 @@ pub(in crate::lab) struct RunState {
     pub(in crate::lab) run: usize,
     pub(in crate::lab) workload: Workload,
     /// The planned writes. None is planned for a node that `--down N` stops.
-    pub(in crate::lab) plan: Vec<PlannedWrite>,
+    pub(in crate::lab) planned_writes: Vec<PlannedWrite>,
     /// The planned reads of a mixed workload. `PlannedWrite` describes a read too.
-    pub(in crate::lab) reads: Vec<PlannedWrite>,
+    pub(in crate::lab) planned_reads: Vec<PlannedWrite>,
     /// The nodes in a random order. `--down N` stops the first N.
     pub(in crate::lab) failure_order: Vec<usize>,
     pub(in crate::lab) recorder: Recorder,
     /// The writes that lost to a concurrent one, by key number and stamp. A stamp alone is not unique across shards.
-    losers: Mutex<BTreeSet<(Option<usize>, Stamp)>>,
+    conflict_losers: Mutex<BTreeSet<(Option<usize>, Stamp)>>,
     /// When the load began.
-    start: Mutex<Time>,
+    load_started_at: Mutex<Time>,
 }
 
 impl RunState {
@@ -44,11 +44,11 @@ impl RunState {
         writers.drain(..point.conditions.down);
         writers.sort_unstable();
         let mut workload = point.config.workload(writers.len(), run);
-        let [mut plan, mut reads] = match point.conditions.workload {
+        let [mut planned_writes, mut planned_reads] = match point.conditions.workload {
             Some(mix) => mix.plan_operations(&workload, point.zipf_ranks),
             None => [workload.plan(), Vec::new()],
         };
-        for write in plan.iter_mut().chain(&mut reads) {
+        for write in planned_writes.iter_mut().chain(&mut planned_reads) {
             // The workload has numbered only the writers. Convert that to the node's own number.
             write.node = writers[write.node];
             if point.has_distinct_keys {
@@ -56,31 +56,31 @@ impl RunState {
                 (write.key, workload.keys) = (write.index, workload.writes);
             }
         }
-        let recorder = Recorder::with(ReachedBy::Dot, nodes, &plan);
+        let recorder = Recorder::with_reached_by(ReachedBy::Dot, nodes, &planned_writes);
         Self {
             run,
             workload,
-            plan,
-            reads,
+            planned_writes,
+            planned_reads,
             failure_order,
             recorder,
-            losers: Mutex::default(),
-            start: Mutex::default(),
+            conflict_losers: Mutex::default(),
+            load_started_at: Mutex::default(),
         }
     }
 
     pub(in crate::lab) fn record_load_start(&self, now: Time) {
-        *self.start.lock() = now;
+        *self.load_started_at.lock() = now;
     }
 
     /// Returns how many writes have lost a conflict.
-    pub(in crate::lab) fn conflicts(&self) -> u64 {
-        self.losers.lock().len() as u64
+    pub(in crate::lab) fn conflict_count(&self) -> u64 {
+        self.conflict_losers.lock().len() as u64
     }
 
     /// Returns the time since the load began.
     pub(in crate::lab) fn elapsed(&self, now: Time) -> Duration {
-        now.since(*self.start.lock())
+        now.since(*self.load_started_at.lock())
     }
 
     /// Records that `node` has this version vector for `shard`, which shows the writes that have reached it.
@@ -95,7 +95,7 @@ impl RunState {
     }
 
     /// Records a node's event, if it reports a visible write of the load or a conflict.
-    pub(in crate::lab) fn observe(&self, node: usize, now: Time, event: &Event) {
+    pub(in crate::lab) fn observe_event(&self, node: usize, now: Time, event: &Event) {
         match event {
             Event::Visible { key, stamp, .. } => {
                 if let Some(key) = key_number(key) {
@@ -103,7 +103,7 @@ impl RunState {
                 }
             }
             Event::Conflict(conflict) => {
-                self.losers.lock().insert((key_number(&conflict.key), conflict.loser));
+                self.conflict_losers.lock().insert((key_number(&conflict.key), conflict.loser));
             }
             _ => {}
         }

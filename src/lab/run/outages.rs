@@ -48,7 +48,7 @@ impl Outages {
         placement: &Placement,
         down: &[usize],
     ) -> Self {
-        let mut faults = point.conditions.chosen_faults();
+        let mut faults = point.conditions.scheduled_faults();
         // Ignore faults of nodes that do not exist or are down anyway.
         let can_fail =
             |number: usize| testbed_numbers.get(number).is_some_and(|node| !down.contains(node));

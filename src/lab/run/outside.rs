@@ -83,9 +83,9 @@ impl FromStr for Store {
             servers.push(Client::open(url.clone()).map_err(|_| expected())?);
             // A name that does not resolve is reported later, when connecting.
             let resolved = url.socket_addrs(|| Some(REDIS_DEFAULT_PORT)).unwrap_or_default();
-            if let Some(twice) = resolved.iter().find(|address| addresses.contains(*address)) {
+            if let Some(duplicate) = resolved.iter().find(|address| addresses.contains(*address)) {
                 return Err(format!(
-                    "--against names the server {twice} twice, which measures no replication: list each server of a store once"
+                    "--against names the server {duplicate} twice, which measures no replication: list each server of a store once"
                 ));
             }
             addresses.extend(resolved);
@@ -138,15 +138,15 @@ impl Store {
             plan,
             prefix: key_prefix(fastrand::u64(..)),
             next_write: AtomicUsize::new(0),
-            start: Instant::now(),
-            polling_end: OnceLock::new(),
+            started_at: Instant::now(),
+            polling_ends_at: OnceLock::new(),
         };
         let sightings = run_state.run(writers, readers);
-        let seconds = run_state.start.elapsed().as_secs_f64();
+        let seconds = run_state.started_at.elapsed().as_secs_f64();
         // Delete the keys even if the run has failed.
-        let cleaned = run_state.clean_up();
+        let clean_up_result = run_state.clean_up();
         let run = run_state.evaluate(run, &sightings?, seconds);
-        cleaned.map(|()| run)
+        clean_up_result.map(|()| run)
     }
 
     /// Opens enough connections to the first server for bursts of twice the `rate`. A connection carries one write at a
@@ -195,9 +195,9 @@ impl Store {
 #[derive(Clone, Copy, Default)]
 struct Sighting {
     /// The start of the last poll that missed the write.
-    last_miss: Option<Duration>,
+    last_miss_at: Option<Duration>,
     /// When a poll first returned the write, and the timing error: how much earlier the write may have arrived.
-    seen: Option<(Duration, Duration)>,
+    first_hit: Option<(Duration, Duration)>,
 }
 
 /// The state that the writing and polling threads of one run share.
@@ -213,9 +213,9 @@ struct RunState<'a> {
     ack_times: Vec<OnceLock<Duration>>,
     /// The index in `plan` of the next write to issue. Each writing thread takes its writes from here.
     next_write: AtomicUsize,
-    start: Instant,
+    started_at: Instant,
     /// When polling ends. It is set once all writes have been made.
-    polling_end: OnceLock<Instant>,
+    polling_ends_at: OnceLock<Instant>,
 }
 
 impl RunState<'_> {
@@ -229,9 +229,11 @@ impl RunState<'_> {
         thread::scope(|scope| {
             let (mut senders, mut polling) = (Vec::new(), Vec::new());
             for (server, connection) in (1..).zip(readers) {
-                let (sender, issued) = mpsc::channel();
+                let (sender, issued_writes) = mpsc::channel();
                 senders.push(sender);
-                polling.push(scope.spawn(move || self.poll_server(server, connection, &issued)));
+                polling.push(
+                    scope.spawn(move || self.poll_server(server, connection, &issued_writes)),
+                );
             }
             let spawn_writer = |connection| {
                 let senders = senders.clone();
@@ -243,7 +245,7 @@ impl RunState<'_> {
                 writing.into_iter().map(|thread| thread.join().expect("no panic")).collect();
             let written: Result<(), _> = written.into_iter().collect();
             let timeout = if written.is_ok() { self.point.config.deadline } else { Duration::ZERO };
-            self.polling_end.get_or_init(|| Instant::now() + timeout);
+            self.polling_ends_at.get_or_init(|| Instant::now() + timeout);
             written
                 .and(polling.into_iter().map(|thread| thread.join().expect("no panic")).collect())
         })
@@ -263,54 +265,54 @@ impl RunState<'_> {
                 .arg(self.workload.value(write.index))
                 .arg("EX")
                 .arg(ttl.as_secs());
-            thread::sleep(write.at.saturating_sub(self.start.elapsed()));
-            let issued = self.start.elapsed();
-            self.recorder.issued(write.index, issued);
+            thread::sleep(write.at.saturating_sub(self.started_at.elapsed()));
+            let issued_at = self.started_at.elapsed();
+            self.recorder.issued(write.index, issued_at);
             // Ignore a closed channel: a failed reader returns its own error.
             readers
                 .iter()
-                .for_each(|reader| reader.send((write.index, issued)).unwrap_or_default());
+                .for_each(|reader| reader.send((write.index, issued_at)).unwrap_or_default());
             set.exec(&mut connection).map_err(|error| self.store.describe_error(0, &error))?;
-            self.ack_times[write.index].get_or_init(|| self.start.elapsed());
+            self.ack_times[write.index].get_or_init(|| self.started_at.elapsed());
         }
         Ok(())
     }
 
-    /// Polls one server for each write that arrives on `issued`, until it has returned them all or polling ends.
+    /// Polls one server for each write that arrives on `issued_writes`, until it has returned them all or polling ends.
     fn poll_server(
         &self,
         server: usize,
         mut connection: Connection,
-        issued: &Receiver<(usize, Duration)>,
+        issued_writes: &Receiver<(usize, Duration)>,
     ) -> Result<Vec<Sighting>, String> {
         let (mut sightings, mut pending) =
             (vec![Sighting::default(); self.plan.len()], VecDeque::new());
-        while self.polling_end.get().is_none_or(|end| Instant::now() < *end) {
+        while self.polling_ends_at.get().is_none_or(|end| Instant::now() < *end) {
             if pending.is_empty() {
-                let Ok(first) = issued.recv() else { break };
+                let Ok(first) = issued_writes.recv() else { break };
                 pending.push_back(first);
             } else {
                 thread::sleep(POLL_PAUSE);
             }
-            pending.extend(issued.try_iter());
+            pending.extend(issued_writes.try_iter());
             let polled: Vec<_> = pending.drain(..pending.len().min(PIPELINE_KEYS_MAX)).collect();
             let mut gets = redis::pipe();
             for (write, _) in &polled {
                 gets.get(self.key(*write));
             }
-            let began = self.start.elapsed();
+            let poll_sent_at = self.started_at.elapsed();
             let values: Vec<Option<Vec<u8>>> = gets
                 .query(&mut connection)
                 .map_err(|error| self.store.describe_error(server, &error))?;
-            let now = self.start.elapsed();
-            for ((write, issued), value) in polled.into_iter().zip(values) {
+            let now = self.started_at.elapsed();
+            for ((write, issued_at), value) in polled.into_iter().zip(values) {
                 let sighting = &mut sightings[write];
                 if value.is_some() {
-                    let earliest_arrival = sighting.last_miss.unwrap_or(issued);
-                    sighting.seen = Some((now, now.saturating_sub(earliest_arrival)));
+                    let earliest_arrival = sighting.last_miss_at.unwrap_or(issued_at);
+                    sighting.first_hit = Some((now, now.saturating_sub(earliest_arrival)));
                 } else {
-                    sighting.last_miss = Some(began);
-                    pending.push_back((write, issued));
+                    sighting.last_miss_at = Some(poll_sent_at);
+                    pending.push_back((write, issued_at));
                 }
             }
         }
@@ -343,22 +345,22 @@ impl RunState<'_> {
         };
         let (mut final_states, mut timing_errors) =
             (vec![empty_state; 1 + sightings.len()], Vec::new());
-        for (write, acked) in
+        for (write, acked_at) in
             self.ack_times.iter().enumerate().filter_map(|(write, at)| Some((write, *at.get()?)))
         {
-            self.recorder.acked(write, PLACEHOLDER_STAMP, acked);
-            self.recorder.seen(0, write, PLACEHOLDER_STAMP, acked);
+            self.recorder.acked(write, PLACEHOLDER_STAMP, acked_at);
+            self.recorder.seen(0, write, PLACEHOLDER_STAMP, acked_at);
             final_states[0].stamps[write] = Some(PLACEHOLDER_STAMP);
             for (server, sighting) in (1..).zip(sightings).map(|(server, all)| (server, all[write]))
             {
-                if let Some((at, timing_error)) = sighting.seen {
+                if let Some((at, timing_error)) = sighting.first_hit {
                     self.recorder.seen(server, write, PLACEHOLDER_STAMP, at);
                     final_states[server].stamps[write] = Some(PLACEHOLDER_STAMP);
                     timing_errors.push(timing_error);
                 }
             }
         }
-        let peers = self
+        let node_names = self
             .store
             .servers
             .iter()
@@ -366,7 +368,7 @@ impl RunState<'_> {
             .collect();
         let (final_states, costs) =
             (final_states.into_iter().map(Some).collect(), Costs { seconds, ..Costs::default() });
-        let observed = Observed { final_states, costs, peers, ..Observed::default() };
+        let observed = Observed { final_states, costs, node_names, ..Observed::default() };
         let mut run = Run::new(self.point, run, &self.recorder, observed);
         run.detail.measures.record_resolution(timing_errors);
         // A client cannot see the servers' replication traffic.

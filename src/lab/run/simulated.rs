@@ -55,9 +55,9 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
         rig: build_rig(point, run_state.workload.seed),
         layout: point.layout().unwrap_or(Layout::ONE),
         last_id: 0,
-        waiting: BTreeMap::new(),
+        wakers: BTreeMap::new(),
         replies: BTreeMap::new(),
-        copies: BTreeMap::new(),
+        copy_waits: BTreeMap::new(),
     };
     let testbed = SimulatedTestbed { point, run_state: &run_state, state: RefCell::new(state) };
     let woken = Arc::new(WokenFlag::default());
@@ -77,7 +77,7 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
 fn build_rig(point: &Point, seed: u64) -> Rig {
     let Point { config, configuration, .. } = point;
     // The cluster starts in strong mode (`starts`), and stays in it (`is_judged`).
-    let strong = StrongSettings { starts: true, voters: point.voters(), is_judged: true };
+    let strong = StrongSettings { starts: true, voters: point.voter_count(), is_judged: true };
     let experiment = Experiment {
         nodes: configuration.nodes,
         profile: (*configuration.profile).clone(),
@@ -101,9 +101,9 @@ fn build_rig(point: &Point, seed: u64) -> Rig {
         overlay: point.overlay((0..configuration.nodes).map(Rig::id).collect()),
         // The simulator can send every fourth read through the log, as if it followed a write of the same client. That
         // would distort an experiment that measures reads.
-        orders_some_reads: !point.conditions.counts_reads(),
-        initial_members: point.initial_nodes(),
-        restarts: point.conditions.joiner.is_some(),
+        logs_some_reads: !point.conditions.reports_read_metrics(),
+        initial_members: point.initial_node_count(),
+        starts_nodes_later: point.conditions.joiner.is_some(),
         decides_locally: point.conditions.workload == Some(Mix::Append),
     };
     Rig::new(&experiment, options)
@@ -119,7 +119,7 @@ impl Wake for WokenFlag {
     }
 }
 
-/// What a client waits for. `Time` sorts first, so the first key of `State::waiting` is the earliest timer.
+/// What a client waits for. `Time` sorts first, so the first key of `State::wakers` is the earliest timer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Awaited {
     Time(Time),
@@ -139,23 +139,23 @@ struct State {
     /// The last id given to a request or a wait.
     last_id: u64,
     /// The waker of each wait, by what it waits for and its id.
-    waiting: BTreeMap<(Awaited, u64), Waker>,
+    wakers: BTreeMap<(Awaited, u64), Waker>,
     /// The replies that their clients have not taken yet.
     replies: BTreeMap<Token, Reply>,
     /// The progress of each `WAIT` that is under way.
-    copies: BTreeMap<Token, Copies>,
+    copy_waits: BTreeMap<Token, Copies>,
 }
 
 impl State {
     /// Performs the cluster's next step. If none is due before the clients' earliest timer, advances the time to that
     /// timer and fires it.
     fn advance(&mut self, run_state: &RunState) {
-        let Some(&(Awaited::Time(end), _)) = self.waiting.keys().next() else {
+        let Some(&(Awaited::Time(timer_at), _)) = self.wakers.keys().next() else {
             unreachable!("every wait of the driver has a deadline");
         };
-        match self.rig.step(end) {
+        match self.rig.step(timer_at) {
             Some(node) => self.process_output(run_state, node),
-            None => wake_waiters(&mut self.waiting, Awaited::Time(end)),
+            None => wake_waiters(&mut self.wakers, Awaited::Time(timer_at)),
         }
     }
 
@@ -168,24 +168,24 @@ impl State {
             }
         }
         self.rig.drain_outputs(|output| match output {
-            RigOutput::Event(node, event) => run_state.observe(node, now, event),
+            RigOutput::Event(node, event) => run_state.observe_event(node, now, event),
             RigOutput::Reply(token, reply) => {
                 self.replies.insert(token, reply);
-                wake_waiters(&mut self.waiting, Awaited::Reply(token));
+                wake_waiters(&mut self.wakers, Awaited::Reply(token));
             }
             // A peer says whether it has the write that a `WAIT` asked about.
-            RigOutput::Answer(token, answer) => {
-                self.copies.entry(token).and_modify(|it| it.on_reply(answer));
-                wake_waiters(&mut self.waiting, Awaited::Reply(token));
+            RigOutput::CopyAnswer(token, answer) => {
+                self.copy_waits.entry(token).and_modify(|it| it.on_reply(answer));
+                wake_waiters(&mut self.wakers, Awaited::Reply(token));
             }
         });
-        wake_waiters(&mut self.waiting, Awaited::Node(node));
+        wake_waiters(&mut self.wakers, Awaited::Node(node));
     }
 }
 
 /// Removes and wakes all waits for `awaited`.
-fn wake_waiters(waiting: &mut BTreeMap<(Awaited, u64), Waker>, awaited: Awaited) {
-    waiting
+fn wake_waiters(wakers: &mut BTreeMap<(Awaited, u64), Waker>, awaited: Awaited) {
+    wakers
         .extract_if((awaited, 0)..=(awaited, u64::MAX), |_, _| true)
         .for_each(|(_, waker)| waker.wake());
 }
@@ -209,7 +209,7 @@ impl SimulatedTestbed<'_> {
         let poll = |context: &mut Context<'_>| {
             let mut state = self.state.borrow_mut();
             let Some(found) = check(&mut state) else {
-                state.waiting.insert((awaited, id), context.waker().clone());
+                state.wakers.insert((awaited, id), context.waker().clone());
                 return Poll::Pending;
             };
             Poll::Ready(found)
@@ -218,9 +218,9 @@ impl SimulatedTestbed<'_> {
     }
 
     /// Applies an action to the simulation, then processes the node's output.
-    fn act(&self, node: usize, act: impl FnOnce(&mut Rig)) {
+    fn act(&self, node: usize, with_rig: impl FnOnce(&mut Rig)) {
         let mut state = self.state.borrow_mut();
-        act(&mut state.rig);
+        with_rig(&mut state.rig);
         state.process_output(self.run_state, node);
     }
 
@@ -279,7 +279,7 @@ impl Testbed for SimulatedTestbed<'_> {
     }
 
     fn start_profile(&self, profile_node_zero: usize) {
-        self.act(profile_node_zero, |rig| rig.begin(profile_node_zero));
+        self.act(profile_node_zero, |rig| rig.begin_profile(profile_node_zero));
     }
 
     async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
@@ -313,13 +313,15 @@ impl Testbed for SimulatedTestbed<'_> {
         while !is_enough {
             {
                 let state = &mut *self.state.borrow_mut();
-                let copies =
-                    state.copies.entry(token).or_insert_with(|| Copies::new(token, written.dot));
+                let copies = state
+                    .copy_waits
+                    .entry(token)
+                    .or_insert_with(|| Copies::new(token, written.dot));
                 state.rig.request_copies(querying_node, written.shard, copies);
                 state.process_output(self.run_state, querying_node);
             }
             let has_enough =
-                |state: &mut State| (state.copies[&token].confirmed() >= count).then_some(true);
+                |state: &mut State| (state.copy_waits[&token].confirmed() >= count).then_some(true);
             let retry_is_due = async {
                 self.sleep(RETRY_DELAY_MIN).await;
                 false
@@ -327,7 +329,7 @@ impl Testbed for SimulatedTestbed<'_> {
             is_enough =
                 future::or(self.wait(Awaited::Reply(token), has_enough), retry_is_due).await;
         }
-        self.state.borrow_mut().copies.remove(&token);
+        self.state.borrow_mut().copy_waits.remove(&token);
         let round_trip = (querying_node != node)
             .then(|| self.state.borrow_mut().rig.round_trip(node, querying_node));
         self.sleep(round_trip.unwrap_or(Duration::ZERO)).await;
@@ -355,6 +357,11 @@ impl Testbed for SimulatedTestbed<'_> {
     }
 
     fn sent(&self) -> Vec<(&'static str, u64, u64)> {
-        self.state.borrow().rig.sent().map(|(kind, it)| (kind, it.messages, it.bytes)).collect()
+        self.state
+            .borrow()
+            .rig
+            .sent_by_kind()
+            .map(|(kind, it)| (kind, it.messages, it.bytes))
+            .collect()
     }
 }

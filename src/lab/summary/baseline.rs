@@ -207,11 +207,11 @@ impl Baseline {
         let had_voting_joiner = |Run { result, detail, .. }: &Run| {
             (result.consistency, result.nodes) == (Consistency::Strong, point.configuration.nodes)
                 && detail.conditions.joiner == Some(Joiner::Returning)
-                && detail.measures.voters.is_none_or(|it| it > point.voters())
+                && detail.measures.voters.is_none_or(|it| it > point.voter_count())
         };
         if point.conditions.joiner == Some(Joiner::Returning)
             && self.runs.iter().any(had_voting_joiner)
-            && std::mem::take(&mut point.has_late_joiner)
+            && std::mem::take(&mut point.starts_after_forming)
         {
             notes.push("As in the baseline, the returning node votes. Without --baseline it does not, like the new node.");
         }
@@ -229,7 +229,10 @@ impl Baseline {
             return same;
         }
         // Release 0.4.0 wrote faults in another notation.
-        self.runs_with(run, &Detail { conditions: detail.conditions.as_of_0_4(), ..detail.clone() })
+        self.runs_with(
+            run,
+            &Detail { conditions: detail.conditions.as_stored_by_0_4(), ..detail.clone() },
+        )
     }
 
     /// Returns the baseline's runs whose parameters equal those of `run` and `detail`. Two profile names are equal if
@@ -270,8 +273,10 @@ pub(crate) fn adopt_load(
 ) -> Vec<String> {
     let is_same_kind = |run: &&Run| {
         let conditions = &run.detail.conditions;
-        conditions.joiner.is_none() == axes.missed.is_empty()
-            && conditions.workload.map_or(axes.mixes.is_empty(), |it| axes.mixes.contains(&it))
+        conditions.joiner.is_none() == axes.missed_write_counts.is_empty()
+            && conditions
+                .workload
+                .map_or(axes.workloads.is_empty(), |it| axes.workloads.contains(&it))
     };
     let mut changed = Vec::new();
     // Returns the value to use for one flag.
@@ -286,7 +291,8 @@ pub(crate) fn adopt_load(
         adopted.unwrap_or(current)
     };
     // With `--missed`, that flag sets the number of writes.
-    let writes = |run: &Run| axes.missed.is_empty().then(|| run.operations() as f64);
+    let writes =
+        |run: &Run| axes.missed_write_counts.is_empty().then(|| run.operation_count() as f64);
     let keys = |run: &Run| {
         let conditions = &run.detail.conditions;
         // With a user's program, an external store or the append workload, the experiment itself sets the number of

@@ -28,7 +28,7 @@ pub(in crate::lab) struct Metric {
     /// The value that theory predicts for a row, if there is one.
     pub(in crate::lab) theory: fn(&Row) -> Option<f64>,
     /// The matching p99 metric, if this one is a median.
-    tail: Option<&'static Metric>,
+    p99_metric: Option<&'static Metric>,
 }
 
 /// Defines a metric without a theoretical value or a p99.
@@ -37,19 +37,19 @@ pub(in crate::lab) const fn metric(
     unit: &'static str,
     spread_of: fn(&Row) -> Spread,
 ) -> Metric {
-    Metric { title, unit, spread_of, theory: |_| None, tail: None }
+    Metric { title, unit, spread_of, theory: |_| None, p99_metric: None }
 }
 
 /// The time from a write's issue to its acknowledgement.
 pub(in crate::lab) const WRITE_LATENCY: Metric = Metric {
-    tail: Some(&metric("Writer's p99", "ms", |row| row.summary.ack_ms.p99)),
+    p99_metric: Some(&metric("Writer's p99", "ms", |row| row.summary.ack_ms.p99)),
     ..metric("Writer's wait", "ms", |row| row.summary.ack_ms.p50)
 };
 pub(in crate::lab) const LONGEST_WAIT: Metric =
     metric("Longest wait", "ms", |row| row.summary.ack_ms.max.worst());
 pub(in crate::lab) const READ_LATENCY: Metric = Metric {
-    tail: Some(&metric("Reader's p99", "ms", |row| row.spread(|it| it.read_p99_ms))),
-    ..metric("Reader's wait", "ms", |row| row.spread(|it| it.read_p50_ms))
+    p99_metric: Some(&metric("Reader's p99", "ms", |row| row.measure_spread(|it| it.read_p99_ms))),
+    ..metric("Reader's wait", "ms", |row| row.measure_spread(|it| it.read_p50_ms))
 };
 /// How many gossip rounds the median write takes to reach all replicas, in the runs where only rounds spread writes. It
 /// is the time to all divided by the round interval, rounded up. A write waits only part of an interval for its first
@@ -72,7 +72,7 @@ pub(in crate::lab) const ROUNDS: Metric = Metric {
     })
 };
 pub(in crate::lab) const TIME_TO_ALL: Metric = Metric {
-    tail: Some(&TIME_TO_ALL_P99),
+    p99_metric: Some(&TIME_TO_ALL_P99),
     // Without a prediction from the gossip model, use the latency of the hops through the topology's graph.
     theory: |row| row.summary.theory_ms.map(|it| it.p50).or(row.totals.measures.hops_p50_ms),
     ..metric("Time from issue to all", "ms", |row| row.totals.issue_to_all_ms.p50)
@@ -90,7 +90,7 @@ pub(in crate::lab) const STALE_READ_SHARE: Metric = metric("Stale reads", "%", |
 /// The percentage of clients that were served in time: their write and their read, if they make one, each took at most
 /// a second.
 pub(in crate::lab) const AVAILABILITY: Metric = metric("Served in 1 s", "%", |row| {
-    Spread::pooled(row.runs.iter().map(|run| (run.served_percent(), run.operations())))
+    Spread::pooled(row.runs.iter().map(|run| (run.served_percent(), run.operation_count())))
 });
 /// The percentage of writes that all live nodes had at the end.
 pub(in crate::lab) const CONVERGED_SHARE: Metric = metric("On every node", "%", |row| {
@@ -100,7 +100,7 @@ pub(in crate::lab) const CONVERGED_SHARE: Metric = metric("On every node", "%", 
 });
 /// The percentage of overwrites in which the older value won: `SET k 2` began after `SET k 1` was acknowledged, and yet
 /// lost to it.
-pub(in crate::lab) const OLDER_WON: Metric = metric("Older won", "%", |row| {
+pub(in crate::lab) const OLDER_WON_SHARE: Metric = metric("Older won", "%", |row| {
     let percent = |counts: Option<Inversions>| {
         counts
             .filter(|it| it.overwrites > 0)
@@ -113,14 +113,15 @@ pub(in crate::lab) const OLDER_WON: Metric = metric("Older won", "%", |row| {
     }
 });
 pub(in crate::lab) const MEMORY: Metric = metric("Memory, fullest node", "B", |row| {
-    let bytes = row.runs.iter().map(|it| Some(it.detail.layout.as_ref()?.mean().memory_bytes_max));
+    let bytes =
+        row.runs.iter().map(|it| Some(it.detail.layout.as_ref()?.mean_costs().memory_bytes_max));
     Spread::pooled(bytes.map(|it| (it, 1)))
 });
 /// The most nodes that can fail at once, whichever they are, with every key still served.
 pub(in crate::lab) const FAILURES_SURVIVED: Metric = metric("Failures survived", "node", |row| {
     Spread::of(&[row.totals.layout.as_ref().and_then(|it| Some(it.failures_survived()? as f64))])
 });
-pub(in crate::lab) const CONFLICTS: Metric = metric("Conflicts", "%", Row::conflicts);
+pub(in crate::lab) const CONFLICTS: Metric = metric("Conflicts", "%", Row::conflict_percent);
 pub(in crate::lab) const MESSAGES_PER_WRITE: Metric =
     metric("Messages per write", "", Row::messages_per_write);
 pub(in crate::lab) const MESSAGES_PER_OPERATION: Metric =
@@ -138,16 +139,16 @@ pub(in crate::lab) const RUMOR_MISSED_SHARE: Metric = Metric {
 };
 /// The time to all for the writes whose rumor missed a node, so that anti-entropy rounds had to deliver them.
 pub(in crate::lab) const REPAIR_TIME: Metric =
-    metric("Time until repaired", "ms", |row| row.spread(|it| it.repair_p50_ms));
+    metric("Time until repaired", "ms", |row| row.measure_spread(|it| it.repair_p50_ms));
 /// An external store or program is polled to see when a write arrives, so an arrival is noticed late. This is the
 /// median of the upper bounds on that error.
 pub(in crate::lab) const POLL_RESOLUTION: Metric =
-    metric("Resolution", "ms", |row| row.spread(|it| it.resolution_p50_ms));
+    metric("Resolution", "ms", |row| row.measure_spread(|it| it.resolution_p50_ms));
 /// The time that a new or returning node takes to catch up. `CATCH_UP_BYTES` is the traffic of all nodes meanwhile.
 pub(in crate::lab) const CATCH_UP_TIME: Metric =
-    metric("Time to agree", "ms", |row| row.spread(|it| it.catch_up_ms));
+    metric("Time to agree", "ms", |row| row.measure_spread(|it| it.catch_up_ms));
 pub(in crate::lab) const CATCH_UP_BYTES: Metric =
-    metric("Traffic", "B", |row| row.spread(|it| it.catch_up_bytes));
+    metric("Traffic", "B", |row| row.measure_spread(|it| it.catch_up_bytes));
 
 pub(in crate::lab) fn format_median(spread: Spread) -> String {
     number(spread.median)
@@ -174,13 +175,13 @@ impl Metric {
 
     /// Returns the p99 metric, if the median would hide a long tail in any of `rows`.
     pub(in crate::lab) fn tail_percentile_if_notable(&self, rows: &[&Row]) -> Option<Self> {
-        let tail = *self.tail?;
+        let p99_metric = *self.p99_metric?;
         let is_notable = |row: &&Row| {
             self.value(row)
-                .zip(tail.value(row))
+                .zip(p99_metric.value(row))
                 .is_some_and(|(p50, p99)| p99 > (p50 * TAIL_FACTOR).max(TAIL_MS_MIN))
         };
-        rows.iter().any(is_notable).then_some(tail)
+        rows.iter().any(is_notable).then_some(p99_metric)
     }
 
     /// Formats the row's value with its unit.

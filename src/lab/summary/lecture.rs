@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::saved::{FORMAT_VERSION, ReadError, Saved};
+use super::saved::{FORMAT_VERSION, ReadError, SavedReport};
 use crate::lab::run::peak::cores;
 
 /// The `kind` that distinguishes this report from the others of `compare --json`.
@@ -49,7 +49,7 @@ impl Lecture {
     }
 
     /// Parses the report of each question.
-    pub(crate) fn reports(&self) -> Result<Vec<Saved>, ReadError> {
-        self.questions.iter().map(|it| Saved::parse(it.get())).collect()
+    pub(crate) fn reports(&self) -> Result<Vec<SavedReport>, ReadError> {
+        self.questions.iter().map(|it| SavedReport::parse(it.get())).collect()
     }
 }

@@ -82,12 +82,18 @@ impl Parameter {
             Self::Joiner => conditions.joiner.map(|it| format!("a {it}")),
             Self::Number(Swept::Down) => {
                 // The scheduled faults, and then the number of random nodes that crash as the load begins.
-                let faults = conditions.chosen_faults();
-                let random = (conditions.down > 0 || faults.is_empty()).then_some(conditions.down);
-                let chosen = faults.iter().map(|it| format!("{it:#} "));
-                Some(chosen.chain(random.map(|it| format!("{it} "))).collect::<String>() + "down")
+                let faults = conditions.scheduled_faults();
+                let random_down_count =
+                    (conditions.down > 0 || faults.is_empty()).then_some(conditions.down);
+                let scheduled_faults = faults.iter().map(|it| format!("{it:#} "));
+                Some(
+                    scheduled_faults
+                        .chain(random_down_count.map(|it| format!("{it} ")))
+                        .collect::<String>()
+                        + "down",
+                )
             }
-            Self::Number(axis) if axis != Swept::Nodes && !row.swept.contains(&axis) => None,
+            Self::Number(axis) if axis != Swept::Nodes && !row.swept_axes.contains(&axis) => None,
             Self::Number(axis) => row.swept_value(axis).map(|it| axis.label(it)),
         }
     }

@@ -1,6 +1,6 @@
 //! The sentences that say how a comparison was measured, for the terminal and the HTML report.
 //!
-//! A `Row` is the repeated runs of one configuration, and its `swept` lists the numeric parameters that the rows'
+//! A `Row` is the repeated runs of one configuration, and its `swept_axes` lists the numeric parameters that the rows'
 //! labels name. With `Swept::MissedWrites`, the load is the writes that an absent node misses. Each row's label then
 //! gives their number, so these sentences leave it out.
 
@@ -24,7 +24,7 @@ pub(in crate::lab) fn clock_error_note(rows: &[Row]) -> Option<String> {
 pub(in crate::lab) fn sample_sentence(rows: &[Row]) -> Option<String> {
     let run = &rows.first()?.runs[0].result;
     let mut sample = counted(rows.iter().map(|row| row.runs.len()).min()?, "run");
-    if !rows[0].swept.contains(&Swept::MissedWrites) {
+    if !rows[0].swept_axes.contains(&Swept::MissedWrites) {
         sample += &format!(" of {}", load_size(rows));
     }
     Some(format!("{}, {sample}.", if run.simulated { "Simulated" } else { "Real nodes" }))
@@ -90,9 +90,9 @@ pub(in crate::lab) fn description(rows: &[Row]) -> Option<String> {
         (_, runs) => format!("Medians, with pooled shares and p99 to all, of {runs} runs"),
     };
     let is_external_store = row.totals.conditions.store.is_some();
-    let is_fixed = |axis| !row.swept.contains(&axis);
+    let is_fixed = |axis| !row.swept_axes.contains(&axis);
     let text_if = |applies: bool, text: String| if applies { text } else { String::new() };
-    let writes = load_size(rows);
+    let load_phrase = load_size(rows);
     let keys = if is_fixed(Swept::MissedWrites) && !is_external_store {
         counted(rows.iter().map(|it| it.runs[0].result.keys).max()?, "key")
     } else {
@@ -100,7 +100,7 @@ pub(in crate::lab) fn description(rows: &[Row]) -> Option<String> {
     };
     Some(format!(
         "{cluster}. {runs} of {}{} to {keys}, with {}-byte values{} and seed {}.{}{}",
-        if is_fixed(Swept::MissedWrites) { &writes } else { "the missed writes" },
+        if is_fixed(Swept::MissedWrites) { &load_phrase } else { "the missed writes" },
         text_if(is_fixed(Swept::Rate), format!(" at {}/s", run.rate)),
         run.value_bytes,
         text_if(
@@ -125,7 +125,7 @@ pub(in crate::lab) fn batching_note(rows: &[Row]) -> &'static str {
 /// Returns the size of one run's load, as in "200 writes".
 fn load_size(rows: &[Row]) -> String {
     let noun = rows[0].totals.conditions.workload.map_or("write", |_| "operation");
-    counted(rows[0].runs[0].operations(), noun)
+    counted(rows[0].runs[0].operation_count(), noun)
 }
 
 /// Returns a note on how the user's programs (`--program`) were measured, if there are any.

@@ -53,31 +53,31 @@ impl<'a> Panel<'a> {
             |it: Percentiles| format!("{} / {}", format_median(it.p50), format_median(it.p99));
         let sub_item = |line| Line { is_part: true, ..line };
         let (first_row, _) = self.columns[0];
-        let has_reads = first_row.totals.conditions.counts_reads();
+        let has_reads = first_row.totals.conditions.reports_read_metrics();
         let messages = if has_reads { MESSAGES_PER_OPERATION } else { MESSAGES_PER_WRITE };
         let mut lines = vec![
             self.line("Shards × copies", |_, footprint| {
                 format!("{} × {}", footprint.shape.shards, footprint.shape.replicas)
             }),
             self.line("Keys on the fullest node (%)", |_, footprint| {
-                percent(footprint.mean().keys_percent_max)
+                percent(footprint.mean_costs().keys_percent_max)
             }),
             self.line("Memory, fullest node", |_, footprint| {
-                bytes(footprint.mean().memory_bytes_max)
+                bytes(footprint.mean_costs().memory_bytes_max)
             }),
             self.line("Memory, mean of nodes", |_, footprint| {
-                bytes(footprint.mean().memory_bytes_mean)
+                bytes(footprint.mean_costs().memory_bytes_mean)
             }),
             self.line(FAILURES_SURVIVED.title, |row, _| FAILURES_SURVIVED.formatted(row)),
             self.line(messages.title, |row, _| messages.formatted(row)),
             sub_item(self.line("replication", |_, footprint| {
-                format!("{:.2}", footprint.mean().replication_per_write)
+                format!("{:.2}", footprint.mean_costs().replication_per_write)
             })),
             sub_item(self.line("forwarding", |_, footprint| {
-                format!("{:.2}", footprint.mean().forwarding_per_write)
+                format!("{:.2}", footprint.mean_costs().forwarding_per_write)
             })),
             sub_item(self.line("rounds", |_, footprint| {
-                format!("{:.2}", footprint.mean().rounds_per_write)
+                format!("{:.2}", footprint.mean_costs().rounds_per_write)
             })),
             self.line("Writer waits, p50 / p99 (ms)", |row, _| times(row.summary.ack_ms)),
             self.line("On all copies, p50 / p99 (ms)", |row, _| times(row.totals.issue_to_all_ms)),

@@ -131,12 +131,12 @@ impl Report {
 
 impl Row {
     /// Describes the workload and mode, as the heading of the rows that share them.
-    pub(in crate::lab) fn load(&self) -> String {
+    pub(in crate::lab) fn load_heading(&self) -> String {
         let Setup { workload, consistency, .. } = self.setup;
         format!("{workload} ({:.0} % reads), {consistency} mode", 100.0 * workload.read_share())
     }
 
     pub(in crate::lab) fn has_same_load(&self, other: &Self) -> bool {
-        self.load() == other.load()
+        self.load_heading() == other.load_heading()
     }
 }

@@ -35,7 +35,7 @@ impl Pair {
     pub(in crate::lab) fn new(now: &Row, before: &Row) -> Self {
         let definitions_differ = now.runs[0].detail.reached_by != before.runs[0].detail.reached_by;
         let [now_by_stamp, before_by_stamp] =
-            [now, before].map(|it| definitions_differ.then(|| it.by_stamp()).flatten());
+            [now, before].map(|it| definitions_differ.then(|| it.with_times_by_stamp()).flatten());
         Self {
             is_by_stamp: now_by_stamp.is_some() || before_by_stamp.is_some(),
             now: now_by_stamp.unwrap_or_else(|| now.clone()),
@@ -84,14 +84,14 @@ impl Ratios {
         };
         // The numeric parameters that vary in either file.
         let axes: Vec<_> =
-            a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept).collect();
+            a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept_axes).collect();
         // If each file has exactly one program, treat them as two versions of it, whatever their commands.
         let program_count = |rows: &[Row]| {
             BTreeSet::from_iter(rows.iter().flat_map(|it| &it.totals.conditions.program)).len()
         };
-        let are_versions = (program_count(a), program_count(b)) == (1, 1);
+        let is_same_program = (program_count(a), program_count(b)) == (1, 1);
         let match_key = |row: &Row, mut conditions: Conditions| {
-            if are_versions && let Some(command) = &mut conditions.program {
+            if is_same_program && let Some(command) = &mut conditions.program {
                 command.clear();
             }
             (row.totals.clock, row.shape(), conditions)
@@ -106,7 +106,7 @@ impl Ratios {
         let line = |row: &Row| {
             // Prefer an exact match, and else allow the notation in which release 0.4.0 wrote faults.
             let find = |normalize| a.iter().find(|it| is_match(it, row, normalize));
-            let earlier = find(Conditions::clone).or_else(|| find(Conditions::as_of_0_4))?;
+            let earlier = find(Conditions::clone).or_else(|| find(Conditions::as_stored_by_0_4))?;
             let name = format!(
                 "{}: {}{}",
                 row.profile_and_size(),

@@ -12,7 +12,7 @@
 use serde::Serialize;
 
 use crate::lab::format::share;
-use crate::lab::plan::axes::{Level, Method};
+use crate::lab::plan::axes::{ConsistencyChoice, GossipMethod};
 use crate::lab::plan::config::{Consistency, Spreading};
 use crate::lab::plan::point::Conditions;
 use crate::lab::plan::shape::Shape;
@@ -44,8 +44,8 @@ pub(crate) struct Row {
     pub(in crate::lab) shows_clock: bool,
     /// Whether labels include the topology, for the same reasons.
     pub(in crate::lab) shows_topology: bool,
-    /// The numeric parameters that labels include; see `Swept::varied_in`.
-    pub(in crate::lab) swept: Vec<Swept>,
+    /// The numeric parameters that labels include; see `Swept::labelled_in`.
+    pub(in crate::lab) swept_axes: Vec<Swept>,
 }
 
 /// The fields that later report formats add to a configuration's summary. Counts are summed over the runs, and bounds
@@ -89,10 +89,10 @@ impl Row {
         let labels_need_clock = runs.iter().any(|run| run.detail.clock != Clock::default());
         let labels_need_topology =
             runs.iter().any(|run| run.detail.conditions.topology != Topology::Mesh);
-        let swept = Swept::varied_in(runs);
+        let swept_axes = Swept::labelled_in(runs);
         groups
             .into_iter()
-            .map(|runs| Self::new(runs, labels_need_clock, labels_need_topology, &swept))
+            .map(|runs| Self::new(runs, labels_need_clock, labels_need_topology, &swept_axes))
             .collect()
     }
 
@@ -100,16 +100,16 @@ impl Row {
         runs: Vec<Run>,
         labels_need_clock: bool,
         labels_need_topology: bool,
-        swept: &[Swept],
+        swept_axes: &[Swept],
     ) -> Self {
         let summary = Summarised::of(&runs.iter().map(|run| &run.result).collect::<Vec<_>>());
         let details = || runs.iter().map(|run| &run.detail);
         let busy_percent = details().filter_map(|it| it.busy_percent).reduce(f64::max);
         let Run { result: first, detail: Detail { conditions, .. }, .. } = &runs[0];
         let measures = Measures::combine(&details().map(|it| it.measures).collect::<Vec<_>>());
-        let saturation = warnings::saturation(&runs[0], &summary, busy_percent, &measures);
-        // `shortfall` describes unacknowledged, unfinished and lost writes, and a verdict that is not ok.
-        let shortfall = warnings::shortfall(&runs);
+        let saturation = warnings::describe_saturation(&runs[0], &summary, busy_percent, &measures);
+        // `describe_shortfall` describes unacknowledged, unfinished and lost writes, and a verdict that is not ok.
+        let shortfall = warnings::describe_shortfall(&runs);
         let unanswered_reads = measures.reads_unanswered.filter(|it| *it > 0).zip(measures.reads);
         let unanswered = unanswered_reads
             .map(|(count, all)| format!("{count} of {all} reads were not answered"));
@@ -134,7 +134,7 @@ impl Row {
                 .chain(unanswered)
                 .chain(findings.unwrap_or_default())
                 .chain(saturation)
-                .chain(warnings::of_method(&runs[0], &summary, swept))
+                .chain(warnings::method_caveats(&runs[0], &summary, swept_axes))
                 .collect(),
             stale_reads: details().filter_map(|it| it.stale_reads).reduce(StaleReads::plus),
             inversions: details().filter_map(|it| it.inversions).reduce(Inversions::plus),
@@ -146,15 +146,15 @@ impl Row {
         let is_eventual = summary.consistency == Consistency::Eventual;
         let shows_clock = labels_need_clock && is_eventual && totals.conditions.program.is_none();
         let shows_topology = labels_need_topology && is_eventual;
-        Self { summary, totals, runs, shows_clock, shows_topology, swept: swept.to_vec() }
+        Self { summary, totals, runs, shows_clock, shows_topology, swept_axes: swept_axes.to_vec() }
     }
 
     /// Returns the row with its arrival times defined as in older reports, so that it can be compared with them. There,
     /// a write counts as arrived at a node once its key has the same or a higher stamp, even if the write itself never
     /// came. Returns `None` unless all runs have recorded such times too.
-    pub(in crate::lab) fn by_stamp(&self) -> Option<Self> {
-        let runs = self.runs.iter().map(Run::by_stamp).collect::<Option<_>>()?;
-        Some(Self::new(runs, self.shows_clock, self.shows_topology, &self.swept))
+    pub(in crate::lab) fn with_times_by_stamp(&self) -> Option<Self> {
+        let runs = self.runs.iter().map(Run::with_times_by_stamp).collect::<Option<_>>()?;
+        Some(Self::new(runs, self.shows_clock, self.shows_topology, &self.swept_axes))
     }
 
     pub(in crate::lab) fn is_strong(&self) -> bool {
@@ -162,19 +162,21 @@ impl Row {
     }
 
     /// Returns how writes spread in eventual mode, as `--strategies` names it.
-    pub(in crate::lab) fn gossip_method(&self) -> Method {
+    pub(in crate::lab) fn gossip_method(&self) -> GossipMethod {
         let spreading = Spreading { eager: self.summary.eager, strategy: self.summary.strategy };
-        Method {
+        GossipMethod {
             spreading,
-            rumor: self.totals.conditions.rumor,
+            rumor_k: self.totals.conditions.rumor,
             is_classic: self.totals.conditions.classic,
         }
     }
 
     /// The value of `--consistency`, or the name of a store or program.
     pub(in crate::lab) fn mode_name(&self) -> String {
-        let level =
-            Level { mode: self.summary.consistency, guarantee: self.totals.conditions.guarantee };
+        let level = ConsistencyChoice {
+            mode: self.summary.consistency,
+            guarantee: self.totals.conditions.guarantee,
+        };
         self.totals.conditions.external_system().map_or(level.to_string(), printable)
     }
 
@@ -184,7 +186,7 @@ impl Row {
     }
 
     /// Returns how one number of `Measures` differs between the runs.
-    pub(in crate::lab) fn spread(&self, number: fn(&Measures) -> Option<f64>) -> Spread {
+    pub(in crate::lab) fn measure_spread(&self, number: fn(&Measures) -> Option<f64>) -> Spread {
         Spread::of(&self.runs.iter().map(|run| number(&run.detail.measures)).collect::<Vec<_>>())
     }
 
@@ -208,7 +210,7 @@ impl Row {
 
     /// Whether the profile, cluster size, mode, strategy, clock and layout fully describe the row.
     pub(in crate::lab) fn has_default_conditions(&self) -> bool {
-        self.swept.is_empty()
+        self.swept_axes.is_empty()
             && self.totals.conditions == Conditions::default()
             && !self.shows_topology
     }
@@ -245,13 +247,15 @@ impl Row {
         parts.extend(joiner.map(|it| it.to_string()));
         parts.extend(conditions.voters_wanted.map(|it| counted(it, "voter")));
         let faults: Vec<_> =
-            conditions.chosen_faults().iter().map(|it| format!("{it:#} ")).collect();
+            conditions.scheduled_faults().iter().map(|it| format!("{it:#} ")).collect();
         parts.extend((!faults.is_empty()).then(|| faults.concat() + "down"));
         // "0 down" would contradict the scheduled faults that the label has just named.
         let is_misleading =
             |axis: Swept| axis == Swept::Down && conditions.down == 0 && !faults.is_empty();
-        let axes =
-            self.swept.iter().filter(|axis| Some(**axis) != omitted_axis && !is_misleading(**axis));
+        let axes = self
+            .swept_axes
+            .iter()
+            .filter(|axis| Some(**axis) != omitted_axis && !is_misleading(**axis));
         parts.extend(axes.filter_map(|axis| Some(axis.label(self.swept_value(*axis)?))));
         parts.join(", ")
     }
@@ -286,7 +290,7 @@ impl Row {
     }
 
     /// The percentage of writes that lost a conflict, which cannot be counted for an external store or program.
-    pub(in crate::lab) fn conflicts(&self) -> Spread {
+    pub(in crate::lab) fn conflict_percent(&self) -> Spread {
         let percent = |Run { result, .. }: &Run| {
             Some(100.0 * result.conflicts as f64 / result.writes.max(1) as f64)
         };
@@ -298,7 +302,7 @@ impl Row {
 
     /// Formats `conflicts` as a table cell.
     pub(in crate::lab) fn conflicts_cell(&self) -> String {
-        self.conflicts().median.map_or("-".to_owned(), share)
+        self.conflict_percent().median.map_or("-".to_owned(), share)
     }
 
     pub(in crate::lab) fn has_conflicts(&self) -> bool {

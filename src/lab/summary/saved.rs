@@ -18,15 +18,15 @@ pub(in crate::lab) const FORMAT_VERSION: u32 = 8;
 
 /// What `compare --json` writes.
 pub(crate) enum File {
-    Report(Saved),
+    Report(SavedReport),
     /// The file of `compare lecture`, with the report of each of its experiments.
-    Lecture(Lecture, Vec<Saved>),
+    Lecture(Lecture, Vec<SavedReport>),
 }
 
 /// The report of one comparison.
-pub(crate) enum Saved {
+pub(crate) enum SavedReport {
     /// Latencies at a fixed request rate.
-    Load(Comparison),
+    FixedRate(Comparison),
     /// Peak throughput (`--peak`).
     Peak(peak::Report),
 }
@@ -83,7 +83,7 @@ impl File {
     pub(crate) fn read(path: &Path) -> Result<Self, ReadError> {
         let json = text::read(path, FILE_BYTES_MAX)?;
         if Header::parse(&json)?.kind != lecture::KIND {
-            return Saved::parse(&json).map(Self::Report);
+            return SavedReport::parse(&json).map(Self::Report);
         }
         let lecture: Lecture = serde_json::from_str(&json)?;
         let reports = Some(lecture.reports()?).filter(|it| !it.is_empty());
@@ -91,7 +91,7 @@ impl File {
     }
 }
 
-impl Saved {
+impl SavedReport {
     pub(super) fn parse(json: &str) -> Result<Self, ReadError> {
         let Header { kind, version, crossed, .. } = Header::parse(json)?;
         if kind == peak::KIND {
@@ -106,7 +106,7 @@ impl Saved {
         notes.extend(super::comparability::repeated_values(&runs));
         let command = command.unwrap_or_else(|| "(not recorded)".to_owned());
         let (name, rows) = (String::new(), Row::group(&runs));
-        Ok(Self::Load(Comparison { name, question, rows, notes, command, version }))
+        Ok(Self::FixedRate(Comparison { name, question, rows, notes, command, version }))
     }
 }
 

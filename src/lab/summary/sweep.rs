@@ -18,7 +18,7 @@ pub(in crate::lab) enum Swept {
     /// The number of nodes that crash as the load begins.
     Down,
     Rate,
-    /// The cluster size. Reports show it beside the profile, so `Swept::varied_in` never returns it.
+    /// The cluster size. Reports show it beside the profile, so `Swept::labelled_in` never returns it.
     Nodes,
 }
 
@@ -34,7 +34,7 @@ pub(in crate::lab) struct Titles {
 impl Swept {
     /// Returns the parameters that a row's label must name: those that differ between `runs`. Missed writes, packet
     /// loss and crashed nodes are named even if all runs have the same value, provided that they were asked for.
-    pub(in crate::lab) fn varied_in(runs: &[Run]) -> Vec<Self> {
+    pub(in crate::lab) fn labelled_in(runs: &[Run]) -> Vec<Self> {
         let needs_label = |axis: &Self| {
             // Classic (synchronous) rounds have another default fan-out, so compare only runs of the same kind.
             let varies_among = |is_classic| {

@@ -44,7 +44,7 @@ const BURST_FACTOR: f64 = 3.0;
 
 /// Describes the unacknowledged, unfinished and lost writes of a row, and its verdict unless that is ok. Returns `None`
 /// if there is nothing to report.
-pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
+pub(in crate::lab) fn describe_shortfall(runs: &[Run]) -> Option<String> {
     let sum = |count: fn(&RunResult) -> usize| {
         runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
     };
@@ -69,7 +69,7 @@ pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
 
 /// Returns a caveat with the evidence that the measuring machine was the limit, if it was. `run` is the row's first
 /// run, and the other arguments summarize all its runs.
-pub(in crate::lab) fn saturation(
+pub(in crate::lab) fn describe_saturation(
     run: &Run,
     summary: &Summarised,
     busy_percent: Option<f64>,
@@ -99,12 +99,12 @@ pub(in crate::lab) fn saturation(
     (!measures_catch_up).then(|| format!("{SATURATED}: {signs}; the times are too high"))
 }
 
-/// Returns the caveats that follow from how a row was measured. `run` is its first run. `swept` lists the numeric
+/// Returns the caveats that follow from how a row was measured. `run` is its first run. `swept_axes` lists the numeric
 /// parameters, such as the fan-out, that appear in the rows' labels.
-pub(in crate::lab) fn of_method(
+pub(in crate::lab) fn method_caveats(
     run: &Run,
     summary: &Summarised,
-    swept: &[Swept],
+    swept_axes: &[Swept],
 ) -> impl Iterator<Item = String> {
     let has_few_writes =
         (1..SAMPLES_MIN).contains(&summary.writes) && run.detail.conditions.joiner.is_none();
@@ -122,7 +122,7 @@ pub(in crate::lab) fn of_method(
         describe_issue_lag(summary)
             .filter(|_| lacks_connections(run, summary))
             .map(|lag| format!("{lag}, because all connections waited for replies; lower --rate")),
-        capped_fanout(run, swept),
+        capped_fanout(run, swept_axes),
         full_medium(run),
         coarse_polling(run),
     ];
@@ -164,17 +164,19 @@ fn full_medium(run: &Run) -> Option<String> {
 
 /// Returns a caveat if the nodes used a lower fan-out than the one that the user chose. The default fan-out counts as
 /// chosen only if the rows compare fan-outs, or in the `classic` model of synchronous rounds.
-fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
+fn capped_fanout(run: &Run, swept_axes: &[Swept]) -> Option<String> {
     let fanout = run.result.fanout;
     let depends_on_fanout = Swept::Fanout.value(run).is_some();
-    let is_chosen =
-        fanout != FANOUT_DEFAULT || run.detail.conditions.classic || swept.contains(&Swept::Fanout);
+    let is_chosen = fanout != FANOUT_DEFAULT
+        || run.detail.conditions.classic
+        || swept_axes.contains(&Swept::Fanout);
     if !(depends_on_fanout && is_chosen) {
         return None;
     }
     // A writer that has more peers than the fan-out pushes to a few of them, the hubs, which relay the push to the
     // others.
-    let (peers, hubs) = (replicas(run).saturating_sub(1), Peers::hubs(replicas(run), fanout));
+    let (peers, hubs) =
+        (replica_count(run).saturating_sub(1), Peers::hub_count(replica_count(run), fanout));
     if fanout > peers {
         return Some(format!("the fan-out acts as {peers}, the number of peers"));
     }
@@ -185,14 +187,14 @@ fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
 }
 
 /// Returns how many nodes hold each key.
-fn replicas(run: &Run) -> usize {
+fn replica_count(run: &Run) -> usize {
     run.detail.shape().map_or(run.result.nodes, |shape| shape.replicas)
 }
 
 /// Returns notes on the parts of the profiles that had no effect or were emulated inaccurately.
-pub(in crate::lab) fn of_profiles(config: &CompareConfig, runs: &[Run]) -> Vec<String> {
+pub(in crate::lab) fn profile_notes(config: &CompareConfig, runs: &[Run]) -> Vec<String> {
     missed_partitions(config, runs)
-        .chain(absent_nodes(config))
+        .chain(out_of_range_nodes(config))
         .chain(wrong_delays(config, runs))
         .collect()
 }
@@ -224,7 +226,7 @@ fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item
     config.links.iter().filter_map(|links| {
         let cut_seconds = links.profile.first_cut()?.as_secs_f64();
         let of_profile = || runs.iter().filter(|it| it.result.profile == links.profile.name());
-        if of_profile().any(|it| it.operations() as f64 / it.result.rate > cut_seconds) {
+        if of_profile().any(|it| it.operation_count() as f64 / it.result.rate > cut_seconds) {
             return None;
         }
         let effect = if of_profile().any(|it| it.result.seconds > cut_seconds) {
@@ -241,7 +243,7 @@ fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item
 }
 
 /// Returns a note for each profile that names a node beyond the smallest cluster's size.
-fn absent_nodes(config: &CompareConfig) -> impl Iterator<Item = String> {
+fn out_of_range_nodes(config: &CompareConfig) -> impl Iterator<Item = String> {
     config.links.iter().filter_map(|links| {
         let (node, size) = (links.profile.highest_node()?, *links.nodes.iter().min()?);
         let name = printable(links.profile.name());
@@ -278,7 +280,7 @@ mod tests {
         ] {
             // The last run has no measured delay, like that of a user's program.
             let runs = [&micros.map(run)[..], &[sample_run(0, 1).into()]].concat();
-            let notes = of_profiles(&small_config(), &runs);
+            let notes = profile_notes(&small_config(), &runs);
             assert_eq!(notes.len(), expected.iter().len(), "{notes:?}");
             assert!(expected.is_none_or(|it| notes[0].contains(it)), "{notes:?}");
         }

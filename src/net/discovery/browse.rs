@@ -10,7 +10,7 @@ use futures_lite::future;
 
 use super::message::{self, MdnsPacket, PACKET_BYTES_MAX, Tag};
 use super::sockets::{self, IpFamily};
-use super::{FOUND_MAX, best_address, interfaces, is_own_address};
+use super::{FOUND_NODES_MAX, best_address, interfaces, is_own_address};
 use crate::net::socket::pause;
 use crate::task;
 
@@ -73,7 +73,7 @@ async fn query_interface(
             {
                 for node in nodes {
                     let address = best_address(&node, from, interface_index, listen);
-                    if let Some(address) = address.filter(|_| found.len() < FOUND_MAX) {
+                    if let Some(address) = address.filter(|_| found.len() < FOUND_NODES_MAX) {
                         *found.entry(address).or_default() |= tags.contains(&node.tag);
                     }
                 }

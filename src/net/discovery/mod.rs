@@ -68,8 +68,8 @@ const ANSWER_DELAY_MS: std::ops::Range<u64> = 20..120;
 const ANSWER_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of packets read per second and channel. A busy LAN has a few dozen.
 const PACKETS_PER_SECOND: u32 = 256;
-/// The maximum number of nodes in `State::found`, and of addresses that `browse` collects per socket.
-const FOUND_MAX: usize = 256;
+/// The maximum number of nodes in `State::found_at`, and of addresses that `browse` collects per socket.
+const FOUND_NODES_MAX: usize = 256;
 /// How long a node counts as found after its last announcement: a few times the maximum query interval.
 const FOUND_LIFETIME: Duration = Duration::from_secs(600);
 
@@ -120,7 +120,7 @@ impl Discovery {
 
 #[derive(Default)]
 struct State {
-    state: DiscoveryState,
+    run_state: DiscoveryState,
     /// This cluster's tags, one per secret. The node announces and accepts each.
     tags: Vec<Tag>,
     /// Set once the node has said goodbye. It announces nothing after that.
@@ -128,8 +128,8 @@ struct State {
     channels: Vec<Arc<Channel>>,
     interfaces: Vec<Interface>,
     /// The nodes that announced one of our tags, each with the time of its last such announcement.
-    found: HashMap<NodeId, Instant>,
-    foreign_announcements: u64,
+    found_at: HashMap<NodeId, Instant>,
+    foreign_announcement_count: u64,
     /// Nodes that announced another cluster's tag, each with its address and the time of the first such announcement.
     /// They are reported to the operator only after `BOTH_TAGS_WITHIN`, since they may also announce one of our tags.
     unreported_foreign: HashMap<NodeId, (SocketAddr, Instant)>,
@@ -140,12 +140,12 @@ struct State {
 /// The mDNS socket for one interface and IP version.
 struct Channel {
     /// The interface's index and name.
-    index: u32,
-    name: String,
+    interface_index: u32,
+    interface_name: String,
     family: IpFamily,
     socket: Async<UdpSocket>,
     /// When this node last sent an announcement on this socket.
-    last_announced: Mutex<Option<Instant>>,
+    last_announced_at: Mutex<Option<Instant>>,
     /// How many sends in a row have failed, and the last error.
     failures: Mutex<Option<(u32, io::Error)>>,
 }
@@ -194,12 +194,12 @@ impl QuerySchedule {
 /// Limits the number of packets read per second.
 struct PacketRateLimiter {
     window_start: Instant,
-    packets: u32,
+    packet_count: u32,
 }
 
 impl PacketRateLimiter {
     fn new(now: Instant) -> Self {
-        Self { window_start: now, packets: 0 }
+        Self { window_start: now, packet_count: 0 }
     }
 
     /// Counts a packet, and returns how long to wait before reading the next.
@@ -208,8 +208,8 @@ impl PacketRateLimiter {
         if now >= self.window_start + second {
             *self = Self::new(now);
         }
-        self.packets += 1;
-        if self.packets < PACKETS_PER_SECOND {
+        self.packet_count += 1;
+        if self.packet_count < PACKETS_PER_SECOND {
             return Duration::ZERO;
         }
         self.window_start + second - now
@@ -221,26 +221,26 @@ impl Net {
     /// the one that the node was configured with. A second call has no effect.
     pub fn discover(&self, secret: &Secret) {
         let mut state = self.inner.discovery.0.lock();
-        if state.state != DiscoveryState::Off || state.is_stopped {
+        if state.run_state != DiscoveryState::Off || state.is_stopped {
             return;
         }
-        state.state = DiscoveryState::On;
+        state.run_state = DiscoveryState::On;
         state.tags.push(secret.discovery_tag(self.cluster()));
         drop(state);
-        task::spawn(self.unguarded().run_discovery());
+        task::spawn(self.non_owning().run_discovery());
     }
 
     /// Returns the state and counters of LAN discovery.
     pub fn discovery(&self) -> DiscoveryStatus {
         let now = self.now();
         let mut state = self.inner.discovery.0.lock();
-        state.found.retain(|_, last_seen| now.duration_since(*last_seen) < FOUND_LIFETIME);
+        state.found_at.retain(|_, last_seen| now.duration_since(*last_seen) < FOUND_LIFETIME);
         DiscoveryStatus {
-            state: state.state,
+            state: state.run_state,
             channels: state.channels.len(),
             candidates: self.inner.candidates.lock().hint_count(),
-            found: state.found.len(),
-            strangers: state.foreign_announcements,
+            found: state.found_at.len(),
+            strangers: state.foreign_announcement_count,
             trouble: state.failure.clone(),
         }
     }
@@ -313,36 +313,39 @@ impl Net {
             .collect();
         let mut kept = Vec::new();
         for (channel, receiver) in receivers.drain(..) {
-            let is_wanted = wanted
-                .iter()
-                .any(|(index, _, family)| (channel.index, channel.family) == (*index, *family));
+            let is_wanted = wanted.iter().any(|(index, _, family)| {
+                (channel.interface_index, channel.family) == (*index, *family)
+            });
             if is_wanted {
                 kept.push((channel, receiver));
             } else {
-                log::debug!("{} is gone ({:?})", channel.name, channel.family);
+                log::debug!("{} is gone ({:?})", channel.interface_name, channel.family);
                 receiver.cancel().await;
             }
         }
         *receivers = kept;
         let kept_count = receivers.len();
         for (index, name, family) in wanted {
-            if receivers.iter().any(|(open, _)| (open.index, open.family) == (index, family)) {
+            if receivers
+                .iter()
+                .any(|(open, _)| (open.interface_index, open.family) == (index, family))
+            {
                 continue;
             }
             let opened = sockets::open(index, family).and_then(Async::new);
             match opened {
                 Ok(socket) => {
                     log::debug!("looking for peers on {name} ({family:?})");
-                    let last_announced = Mutex::new(None);
+                    let last_announced_at = Mutex::new(None);
                     let channel = Arc::new(Channel {
-                        index,
-                        name,
+                        interface_index: index,
+                        interface_name: name,
                         family,
                         socket,
-                        last_announced,
+                        last_announced_at,
                         failures: Mutex::new(None),
                     });
-                    let receiver = self.unguarded().receive_packets(Arc::clone(&channel));
+                    let receiver = self.non_owning().receive_packets(Arc::clone(&channel));
                     receivers.push((channel, task::spawn(receiver)));
                 }
                 Err(error) => {
@@ -365,7 +368,7 @@ impl Net {
         current_interfaces: Vec<Interface>,
         failure: Option<String>,
     ) -> bool {
-        let lans = lan_indexes(&current_interfaces);
+        let lan_interface_indexes = lan_indexes(&current_interfaces);
         let mut state = self.inner.discovery.0.lock();
         if state.is_stopped {
             return false;
@@ -375,11 +378,13 @@ impl Net {
         state.interfaces = current_interfaces;
         // Discovery counts as failing only if no LAN interface can send. One that cannot is normal: every Mac has some
         // interfaces that refuse multicast.
-        let on_lan = || state.channels.iter().filter(|it| lans.contains(&it.index));
+        let on_lan = || {
+            state.channels.iter().filter(|it| lan_interface_indexes.contains(&it.interface_index))
+        };
         let is_failing = on_lan().all(|it| it.send_failure().is_some());
         let failure = on_lan().find_map(|it| it.send_failure()).or(failure);
-        let started_failing = is_failing && state.state != DiscoveryState::Failing;
-        state.state = if is_failing { DiscoveryState::Failing } else { DiscoveryState::On };
+        let started_failing = is_failing && state.run_state != DiscoveryState::Failing;
+        state.run_state = if is_failing { DiscoveryState::Failing } else { DiscoveryState::On };
         state.failure = failure.filter(|_| is_failing);
         let reason = state.failure.clone().unwrap_or_default();
         drop(state);
@@ -413,20 +418,25 @@ impl Net {
                             self.announce(&channel);
                         }
                         Some(MdnsPacket::Nodes(nodes)) => {
-                            let (ours, others): (Vec<_>, Vec<_>) =
-                                nodes.into_iter().partition(|node| tags.contains(&node.tag));
-                            for node in &others {
-                                self.record_foreign_node(node, from, channel.index);
+                            let (ours, foreign): (Vec<_>, Vec<_>) = nodes
+                                .into_iter()
+                                .partition(|announcement| tags.contains(&announcement.tag));
+                            for announcement in &foreign {
+                                self.record_foreign_node(
+                                    announcement,
+                                    from,
+                                    channel.interface_index,
+                                );
                             }
-                            for node in &ours {
-                                self.on_announcement(node, from, channel.index);
+                            for announcement in &ours {
+                                self.on_announcement(announcement, from, channel.interface_index);
                             }
                         }
                         Some(MdnsPacket::Query | MdnsPacket::Lookup(_) | MdnsPacket::Other)
                         | None => {}
                     }
                 }
-                Err(error) => log::debug!("{}: {error}", channel.name),
+                Err(error) => log::debug!("{}: {error}", channel.interface_name),
             }
             // Errors count too, so that a persistent error does not cause a busy loop.
             let delay = limiter.count_packet(self.now());
@@ -437,13 +447,19 @@ impl Net {
     }
 
     /// Counts an announcement with another cluster's tag, and keeps its node for `report_foreign_nodes`.
-    fn record_foreign_node(&self, node: &Announcement, from: SocketAddr, interface_index: u32) {
+    fn record_foreign_node(
+        &self,
+        announcement: &Announcement,
+        from: SocketAddr,
+        interface_index: u32,
+    ) {
         let mut state = self.inner.discovery.0.lock();
-        state.foreign_announcements += 1;
-        if let Some(address) = best_address(node, from, interface_index, self.local_address())
+        state.foreign_announcement_count += 1;
+        if let Some(address) =
+            best_address(announcement, from, interface_index, self.local_address())
             && state.unreported_foreign.len() < OTHER_CLUSTERS_MAX
         {
-            state.unreported_foreign.entry(node.node).or_insert((address, self.now()));
+            state.unreported_foreign.entry(announcement.node).or_insert((address, self.now()));
         }
     }
 
@@ -458,7 +474,10 @@ impl Net {
         // A node that rotates its secret announces two tags, of which we may know only one. So skip a node that
         // announced one of our tags at about the same time, or later.
         foreign.retain(|(node, (_, first_seen))| {
-            state.found.get(node).is_none_or(|found_at| *found_at + BOTH_TAGS_WITHIN < *first_seen)
+            state
+                .found_at
+                .get(node)
+                .is_none_or(|own_tag_seen_at| *own_tag_seen_at + BOTH_TAGS_WITHIN < *first_seen)
         });
         drop(state);
         for (node, (address, _)) in foreign.into_iter().filter(|(node, _)| !self.is_linked(*node)) {
@@ -472,42 +491,44 @@ impl Net {
     }
 
     /// Handles an announcement with one of our tags: adds the node's addresses as dial candidates.
-    fn on_announcement(&self, node: &Announcement, from: SocketAddr, interface_index: u32) {
-        if node.port == 0 {
+    fn on_announcement(&self, announcement: &Announcement, from: SocketAddr, interface_index: u32) {
+        if announcement.port == 0 {
             return;
         }
         let mut state = self.inner.discovery.0.lock();
-        if node.node == self.node_id() {
+        if announcement.node == self.node_id() {
             // Our id at another address means a copy of our data directory. Dial the copy, so that the handshake
             // decides which node stays.
             let local = self.local_address();
-            let address = best_address(node, from, interface_index, local);
-            let copy = address.filter(|it| !is_own_address(*it, local, &state.interfaces));
+            let address = best_address(announcement, from, interface_index, local);
+            let duplicate_address =
+                address.filter(|it| !is_own_address(*it, local, &state.interfaces));
             drop(state);
-            if let Some(copy) = copy {
-                self.add_candidate(copy, Source::Discovered(from.ip()));
+            if let Some(duplicate_address) = duplicate_address {
+                self.add_candidate(duplicate_address, Source::Discovered(from.ip()));
             }
             return;
         }
-        if state.found.contains_key(&node.node) || state.found.len() < FOUND_MAX {
-            state.found.insert(node.node, self.now());
+        if state.found_at.contains_key(&announcement.node) || state.found_at.len() < FOUND_NODES_MAX
+        {
+            state.found_at.insert(announcement.node, self.now());
         }
         drop(state);
         // A linked node's other addresses are of no use if its link is already direct and fast.
-        if self.link(node.node).is_some_and(|link| !link.path_cost().can_be_beaten()) {
+        if self.link(announcement.node).is_some_and(|link| !link.path_cost().can_be_beaten()) {
             return;
         }
-        let advertised = node.addresses.iter().filter(|it| is_lan_address(**it));
+        let advertised = announcement.addresses.iter().filter(|it| is_lan_address(**it));
         let sender = from.ip();
-        let others = advertised.copied().filter(|address| *address != sender);
-        for address in std::iter::once(sender).chain(others) {
+        let other_addresses = advertised.copied().filter(|address| *address != sender);
+        for address in std::iter::once(sender).chain(other_addresses) {
             let is_reachable = match self.local_address().ip() {
                 IpAddr::V4(_) => address.is_ipv4(),
                 IpAddr::V6(_) => true,
             };
             if is_reachable && !address.is_loopback() {
-                let address = scoped_address(address, node.port, interface_index);
-                self.add_node_candidate(node.node, address, Source::Discovered(sender));
+                let address = scoped_address(address, announcement.port, interface_index);
+                self.add_node_candidate(announcement.node, address, Source::Discovered(sender));
             }
         }
     }
@@ -516,7 +537,7 @@ impl Net {
         if self.inner.discovery.0.lock().is_stopped {
             return;
         }
-        *channel.last_announced.lock() = Some(self.now());
+        *channel.last_announced_at.lock() = Some(self.now());
         let is_goodbye = false;
         self.send_records(channel, is_goodbye);
     }
@@ -533,11 +554,11 @@ impl Net {
     fn own_announcement(&self, channel: &Channel, tag: Tag) -> Announcement {
         let local = self.local_address();
         let state = self.inner.discovery.0.lock();
-        let interface = state.interfaces.iter().filter(|it| it.index == channel.index);
+        let interface = state.interfaces.iter().filter(|it| it.index == channel.interface_index);
         let interface_addresses = interface.flat_map(|it| &it.addresses).copied();
-        let is_served = |address: &IpAddr| local.is_ipv6() || address.is_ipv4();
+        let is_listened_on = |address: &IpAddr| local.is_ipv6() || address.is_ipv4();
         let addresses = if local.ip().is_unspecified() {
-            interface_addresses.filter(is_served).take(ADDRESSES_MAX).collect()
+            interface_addresses.filter(is_listened_on).take(ADDRESSES_MAX).collect()
         } else {
             vec![local.ip()]
         };
@@ -548,10 +569,12 @@ impl Net {
 impl Channel {
     /// Sends without blocking, and records any failure. A later query or announcement makes up for an unsent packet.
     fn send(&self, packet: &[u8]) {
-        let sent =
-            self.socket.get_ref().send_to(packet, sockets::group_address(self.index, self.family));
+        let sent = self
+            .socket
+            .get_ref()
+            .send_to(packet, sockets::group_address(self.interface_index, self.family));
         if let Err(error) = &sent {
-            log::debug!("cannot send mDNS on {}: {error}", self.name);
+            log::debug!("cannot send mDNS on {}: {error}", self.interface_name);
         }
         let mut failures = self.failures.lock();
         let failures_before = failures.as_ref().map_or(0, |(count, _)| *count);
@@ -566,15 +589,15 @@ impl Channel {
         let (_, error) = failures.as_ref().filter(|(count, _)| *count >= FAILURES_MIN)?;
         Some(format!(
             "cannot send mDNS on {}: {error}; {}",
-            self.name,
+            self.interface_name,
             remedy_for_send_error(error)
         ))
     }
 
     fn may_answer(&self, now: Instant) -> bool {
-        self.last_announced
+        self.last_announced_at
             .lock()
-            .is_none_or(|last_announced| now.duration_since(last_announced) >= ANSWER_INTERVAL)
+            .is_none_or(|announced_at| now.duration_since(announced_at) >= ANSWER_INTERVAL)
     }
 }
 
@@ -593,15 +616,19 @@ pub(super) fn is_own_address(
 /// Returns the address at which a socket bound to `local` should dial an announced node: the packet's source `from` if
 /// the node lists it, or else the first usable LAN address.
 fn best_address(
-    node: &Announcement,
+    announcement: &Announcement,
     from: SocketAddr,
     interface_index: u32,
     local: SocketAddr,
 ) -> Option<SocketAddr> {
-    let usable = node.addresses.iter().copied().filter(|ip| {
+    let usable = announcement.addresses.iter().copied().filter(|ip| {
         (local.is_ipv6() || ip.is_ipv4()) && (*ip == from.ip() || is_lan_address(*ip))
     });
-    Some(scoped_address(usable.min_by_key(|ip| *ip != from.ip())?, node.port, interface_index))
+    Some(scoped_address(
+        usable.min_by_key(|ip| *ip != from.ip())?,
+        announcement.port,
+        interface_index,
+    ))
 }
 
 /// Whether an address is in a private, shared (100.64.0.0/10) or link-local range. Only such addresses are taken from
@@ -677,7 +704,7 @@ mod tests {
             net.on_announcement(&node, (IpAddr::V4((0xc0a8_0000 + number).into()), 5353).into(), 1);
         }
         let status = net.discovery();
-        assert_eq!(status.found, FOUND_MAX);
+        assert_eq!(status.found, FOUND_NODES_MAX);
         assert!(status.candidates <= 256, "{status:?}");
         let public = "8.8.8.8:9".parse().unwrap();
         assert!(!net.inner.candidates.lock().contains(public));

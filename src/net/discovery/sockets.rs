@@ -25,7 +25,7 @@ const MULTICAST_TTL: u32 = 255;
 /// containers, uses those with the lowest indexes.
 const INTERFACES_MAX: usize = 64;
 /// How long a probe waits for its own packet to loop back.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The name prefixes of tunnels, and of the bridges of containers and virtual machines.
 const VIRTUAL_NAME_PREFIXES: &str = "utun tun tap wg ppp ipsec tailscale zt awdl llw anpi bridge1 docker br- veth cni cali \
@@ -161,9 +161,9 @@ impl Interface {
     }
 }
 
-/// Whether a blocking socket receives the packet that it has `sent` to itself, within `PROBE_TIMEOUT`.
+/// Whether a blocking socket receives the packet that it has `sent` to itself, within `LOOPBACK_TIMEOUT`.
 pub(crate) fn receives_own_packet(socket: &UdpSocket, sent: &[u8]) -> io::Result<bool> {
-    let deadline = Instant::now() + PROBE_TIMEOUT;
+    let deadline = Instant::now() + LOOPBACK_TIMEOUT;
     let mut buffer = [0; message::PACKET_BYTES_MAX];
     loop {
         let time_left = deadline.saturating_duration_since(Instant::now());

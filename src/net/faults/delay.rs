@@ -64,7 +64,7 @@ pub(super) struct DelayQueue {
     /// The memory that the packets use.
     bytes: usize,
     alarm: Option<Alarm>,
-    consumer: Option<Waker>,
+    consumer_waker: Option<Waker>,
     is_closed: bool,
 }
 
@@ -98,7 +98,7 @@ impl DelayQueue {
         if self.is_closed {
             return Poll::Ready(None);
         }
-        self.consumer = Some(cx.waker().clone());
+        self.consumer_waker = Some(cx.waker().clone());
         let Some(first) = self.packets.first_entry() else { return Poll::Pending };
         let (due, _) = *first.key();
         let alarm = self.alarm.get_or_insert_with(|| Alarm::new(due));
@@ -115,7 +115,7 @@ impl DelayQueue {
     }
 
     fn wake_consumer(&mut self) {
-        if let Some(consumer) = self.consumer.take() {
+        if let Some(consumer) = self.consumer_waker.take() {
             consumer.wake();
         }
     }

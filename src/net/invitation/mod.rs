@@ -131,8 +131,8 @@ impl Invitation {
     ) -> InvitationEnd {
         let (sender, proofs) = channel::bounded::<(KeyedConnection, Vec<u8>)>(CONNECTIONS_MAX);
         let verify = async {
-            let (mut admitted, mut wrong_guesses) = (0, 0);
-            while admitted < guests_max
+            let (mut admitted_count, mut wrong_guesses) = (0, 0);
+            while admitted_count < guests_max
                 && wrong_guesses < GUESSES_MAX
                 && let Ok((mut connection, proof)) = proofs.recv().await
             {
@@ -141,7 +141,7 @@ impl Invitation {
                 }
                 let name = connection.decrypt(Side::Guest, proof);
                 let reply = if name.is_some() {
-                    admitted += 1;
+                    admitted_count += 1;
                     connection.encrypt(Side::Inviter, payload)
                 } else {
                     wrong_guesses += 1;
@@ -154,7 +154,7 @@ impl Invitation {
                     connection.address,
                 ));
             }
-            if admitted == guests_max {
+            if admitted_count == guests_max {
                 InvitationEnd::UsedUp
             } else {
                 InvitationEnd::TooManyGuesses

@@ -1,6 +1,6 @@
 //! Reads the placement table for one node, and proposes that node's edits of the table.
 //!
-//! The node works in periodic *passes*. A pass reads the table ([`NodeAgent::begin`]), and copies it into a [`Draft`].
+//! The node works in periodic *passes*. A pass reads the table ([`NodeAgent::begin_pass`]), and copies it into a [`Draft`].
 //! Each of the node's replicas may then edit the draft ([`follow_table`](super::host::follow_table)). Finally
 //! [`NodeAgent::propose`] returns the edited table as a compare-and-set for the control shard. If another node's
 //! proposal commits first, this one is not retried: a later pass derives a new one from the newer table.
@@ -37,14 +37,14 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long the set of nodes must be unchanged before moves begin, so that nodes started together are
 /// planned together.
-const SETTLE_TIME: Duration = Duration::from_millis(500);
+const NODES_UNCHANGED_TIME: Duration = Duration::from_millis(500);
 
 /// How long a *resting* node, one that shut down cleanly, keeps its replicas: long enough for a reboot.
 const REPLACE_RESTING_AFTER: Duration = Duration::from_secs(60);
 
 /// How long a node counts as new after it joins a cluster whose shards are already placed. A new node may be only
 /// temporary, so the planner avoids giving new nodes a majority of a shard's replicas.
-const NEWCOMER_TIME: Duration = Duration::from_secs(24 * 3600);
+const VISITOR_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a committed proposal proves that the table is current.
 const PROOF_LIFETIME: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ pub(crate) struct Pass {
     /// The shards for which the node must create an empty replica, unless it already holds one.
     pub(super) shards_to_create: BTreeSet<ShardId>,
     /// The table, if it has changed since the last pass.
-    pub(super) changed: Option<Arc<StoredTable>>,
+    pub(super) changed_table: Option<Arc<StoredTable>>,
     pub(super) draft: Draft,
 }
 
@@ -73,14 +73,14 @@ pub(crate) struct Draft {
     /// A cap on the number of voters that a data shard needs in order to serve, so that it does not wait for nodes that
     /// are down or do not exist. It is the number of nodes that are up, but at least half the replica count (rounded
     /// up), and at most the number of nodes in the table.
-    pub(super) voter_candidates: usize,
+    pub(super) voters_needed_max: usize,
     /// The shards that lack a replica and have a live node that could take it.
-    pub(super) repairable: BTreeSet<ShardId>,
+    pub(super) repairable_shards: BTreeSet<ShardId>,
     /// Set by each replica as it visits the draft: its own state. `follow_table` then takes it out, and passes it to
     /// that shard's route.
     pub(super) own_replica: Option<OwnReplica>,
     /// Whether a recent commit has proved that the table is the latest.
-    is_current: bool,
+    is_proven_current: bool,
     /// Whether a replica needs that proof, so that this pass proposes even an unchanged table.
     wants_proof: bool,
 }
@@ -99,9 +99,9 @@ pub(crate) struct NodeAgent {
     incarnation: u64,
     wall: WallTime,
     /// Where this node's Redis listener is bound.
-    pub(crate) redis: Option<SocketAddr>,
+    pub(crate) redis_address: Option<SocketAddr>,
     /// The table as this node last read it.
-    stored: Arc<StoredTable>,
+    stored_table: Arc<StoredTable>,
     /// This node and its linked peers.
     up: BTreeSet<NodeId>,
     /// The members that have left or were retired.
@@ -117,14 +117,14 @@ pub(crate) struct NodeAgent {
     /// The earliest time of the next proposal. While `is_proposing`, the time at which that proposal was made.
     propose_at: Time,
     /// The last table version that this node committed, and when it proposed it.
-    committed: Option<(u64, Time)>,
+    last_commit: Option<(u64, Time)>,
     rng: fastrand::Rng,
 }
 
 impl Draft {
     /// Returns the incarnation and wire level with which routes issue tickets. Returns `None` below level 24, which has
     /// no tickets.
-    pub(crate) fn tickets(&self) -> Option<(u64, u8)> {
+    pub(crate) fn ticket_settings(&self) -> Option<(u64, u8)> {
         (self.level >= LEVEL_24).then_some((self.incarnation, self.level))
     }
 
@@ -137,8 +137,8 @@ impl Draft {
     /// unchanged table, to obtain that proof. Call this before any action on a shard that a newer table might
     /// contradict.
     pub(super) fn is_current_or_request_proof(&mut self) -> bool {
-        self.wants_proof |= !self.is_current;
-        self.is_current
+        self.wants_proof |= !self.is_proven_current;
+        self.is_proven_current
     }
 }
 
@@ -158,8 +158,8 @@ impl NodeAgent {
             level: 0,
             incarnation: 0,
             wall: WallTime(0),
-            redis: None,
-            stored: Arc::default(),
+            redis_address: None,
+            stored_table: Arc::default(),
             up: BTreeSet::new(),
             departed: BTreeSet::new(),
             unreachable_since: BTreeMap::new(),
@@ -167,28 +167,32 @@ impl NodeAgent {
             nodes_changed_at: Time::START,
             is_proposing: false,
             propose_at: Time::START,
-            committed: None,
+            last_commit: None,
             rng: fastrand::Rng::with_seed(seed),
         }
     }
 
     /// The last table that was observed.
-    pub(crate) fn stored(&self) -> &Arc<StoredTable> {
-        &self.stored
+    pub(crate) fn stored_table(&self) -> &Arc<StoredTable> {
+        &self.stored_table
     }
 
     /// Begins a pass.
-    pub(crate) fn begin(&mut self, now: Time, control: &Shard) -> Pass {
-        let changed = self.observe(now, control).then(|| Arc::clone(&self.stored));
-        Pass { shards_to_create: self.shards_to_create(), changed, draft: self.new_draft(now) }
-    }
-
-    /// Begins a pass over `stored` in place of a control shard's table, for a simulation with a fixed placement.
-    pub(crate) fn begin_with_table(&mut self, now: Time, stored: Arc<StoredTable>) -> Pass {
-        self.stored = Arc::clone(&stored);
+    pub(crate) fn begin_pass(&mut self, now: Time, control: &Shard) -> Pass {
+        let changed_table = self.observe(now, control).then(|| Arc::clone(&self.stored_table));
         Pass {
             shards_to_create: self.shards_to_create(),
-            changed: Some(stored),
+            changed_table,
+            draft: self.new_draft(now),
+        }
+    }
+
+    /// Begins a pass over `stored_table` in place of a control shard's table, for a simulation with a fixed placement.
+    pub(crate) fn begin_pass_with_table(&mut self, now: Time, stored: Arc<StoredTable>) -> Pass {
+        self.stored_table = Arc::clone(&stored);
+        Pass {
+            shards_to_create: self.shards_to_create(),
+            changed_table: Some(stored),
             draft: self.new_draft(now),
         }
     }
@@ -201,27 +205,28 @@ impl NodeAgent {
         self.up = control.peers().chain([self.me]).collect();
         let departed = control.members().filter(|(_, member)| member.state != State::Active);
         self.departed = departed.map(|(node, _)| node).collect();
-        self.resting = control.stopped_members().collect();
-        let unreachable = self.stored.table.nodes.keys().filter(|node| !self.up.contains(node));
+        self.resting = control.resting_members().collect();
+        let unreachable =
+            self.stored_table.table.nodes.keys().filter(|node| !self.up.contains(node));
         self.unreachable_since = unreachable
             .map(|node| (*node, self.unreachable_since.get(node).copied().unwrap_or(now)))
             .collect();
         if control.is_superseded() {
             // The cluster was recovered without this node. Use a table in which every shard is marked as not yet in
             // service (`is_open` is false), so that the node's replicas keep their data but serve no requests.
-            let mut closed = StoredTable::default();
-            closed.table.shards.resize(self.layout.shards(), Placement::default());
-            let before = std::mem::replace(&mut self.stored, Arc::new(closed));
-            return before.table != self.stored.table;
+            let mut closed_table = StoredTable::default();
+            closed_table.table.shards.resize(self.layout.shards(), Placement::default());
+            let before = std::mem::replace(&mut self.stored_table, Arc::new(closed_table));
+            return before.table != self.stored_table.table;
         }
-        if self.stored.is_unchanged_in(control) {
+        if self.stored_table.is_unchanged_in(control) {
             return false;
         }
         let Some(stored) = StoredTable::read(control) else { return false };
-        if !stored.table.nodes.keys().eq(self.stored.table.nodes.keys()) {
+        if !stored.table.nodes.keys().eq(self.stored_table.table.nodes.keys()) {
             self.nodes_changed_at = now;
         }
-        self.stored = Arc::new(stored);
+        self.stored_table = Arc::new(stored);
         true
     }
 
@@ -229,20 +234,22 @@ impl NodeAgent {
     /// or the shard is not in service yet (`is_open` is false) and so has no data.
     fn shards_to_create(&self) -> BTreeSet<ShardId> {
         let to_create =
-            self.stored.table.placements().filter(|(_, placement)| match placement.role(self.me) {
-                Some(Role::Joining { .. }) => true,
-                Some(Role::Serving) => !placement.is_open,
-                Some(Role::Leaving) | None => false,
+            self.stored_table.table.placements().filter(|(_, placement)| {
+                match placement.role(self.me) {
+                    Some(Role::Joining { .. }) => true,
+                    Some(Role::Serving) => !placement.is_open,
+                    Some(Role::Leaving) | None => false,
+                }
             });
         to_create.map(|(shard, _)| shard).collect()
     }
 
     fn new_draft(&self, now: Time) -> Draft {
-        let table = self.stored.table.clone();
+        let table = self.stored_table.table.clone();
         // A proof also counts for later versions of the table, since those were the latest even more recently. If it
         // counted only for its own version, two nodes that both need a proof could block each other forever: A commits
         // version 5, B commits version 6 before A acts, A commits version 7 before B acts, and so on.
-        let is_current = self.committed.is_some_and(|(version, proposed_at)| {
+        let is_proven_current = self.last_commit.is_some_and(|(version, proposed_at)| {
             version <= table.version && now.since(proposed_at) < PROOF_LIFETIME
         });
         let has_spare =
@@ -250,17 +257,17 @@ impl NodeAgent {
         let under_replicated = table
             .placements()
             .filter(|(_, placement)| placement.lacks_copies(self.layout) && has_spare(placement));
-        let repairable = under_replicated.map(|(shard, _)| shard).collect();
-        let voter_candidates =
+        let repairable_shards = under_replicated.map(|(shard, _)| shard).collect();
+        let voters_needed_max =
             self.up.len().max(self.layout.replicas().div_ceil(2)).min(table.nodes.len());
         Draft {
             table,
             level: self.level,
             incarnation: self.incarnation,
-            voter_candidates,
-            repairable,
+            voters_needed_max,
+            repairable_shards,
             own_replica: None,
-            is_current,
+            is_proven_current,
             wants_proof: false,
         }
     }
@@ -276,7 +283,7 @@ impl NodeAgent {
     ) -> Option<Proposal> {
         let Draft { mut table, wants_proof, .. } = draft;
         // The local copy does not show this node's last commit yet, so a proposal based on it would lose.
-        let awaits_own_commit = self.committed.is_some_and(|(version, proposed_at)| {
+        let awaits_own_commit = self.last_commit.is_some_and(|(version, proposed_at)| {
             version > table.version && now.since(proposed_at) < PROOF_LIFETIME
         });
         if self.is_proposing
@@ -289,20 +296,24 @@ impl NodeAgent {
         self.register(&mut table, own_shards);
         if self.is_planner(&table) {
             planner::remove_departed(&mut table, &self.departed, self.level);
-            planner::leave_out(&mut table, &self.nodes_away_for(now, LEAVE_OUT_AFTER), &self.up);
+            planner::leave_out_of_switch(
+                &mut table,
+                &self.nodes_away_for(now, LEAVE_OUT_AFTER),
+                &self.up,
+            );
             let resting = &self.nodes_away_for(now, REPLACE_RESTING_AFTER) & &self.resting;
             planner::remove_resting(&mut table, self.layout, &resting, &self.up, None);
-            planner::keep_copies(&mut table, self.layout);
-            planner::follow_flags(&mut table, &self.resting);
-            let are_nodes_stable = table.nodes.keys().eq(self.stored.table.nodes.keys())
-                && now.since(self.nodes_changed_at) >= SETTLE_TIME;
+            planner::keep_copies_after_loss(&mut table, self.layout);
+            planner::follow_consistency_flags(&mut table, &self.resting);
+            let are_nodes_stable = table.nodes.keys().eq(self.stored_table.table.nodes.keys())
+                && now.since(self.nodes_changed_at) >= NODES_UNCHANGED_TIME;
             if are_nodes_stable {
                 planner::plan(&mut table, self.layout, &self.up);
             }
         }
-        self.is_proposing = wants_proof || table != self.stored.table;
+        self.is_proposing = wants_proof || table != self.stored_table.table;
         self.propose_at = now;
-        self.is_proposing.then(|| self.stored.replace(table))
+        self.is_proposing.then(|| self.stored_table.propose(table))
     }
 
     /// Records a committed proposal as a proof that the table is current. If the proposal did not commit, delays the
@@ -315,16 +326,16 @@ impl NodeAgent {
     ) {
         self.is_proposing = false;
         if is_committed {
-            self.committed = Some((proposal.version, self.propose_at));
+            self.last_commit = Some((proposal.version, self.propose_at));
         } else {
             self.propose_at = now + Duration::from_millis(self.rng.u64(..=BACKOFF_MILLISECONDS_MAX))
         }
     }
 
-    /// Returns the time until the next pass. `is_searching` says whether a request is waiting for a replica or is about
+    /// Returns the time until the next pass. `needs_early_tick` says whether a request is waiting for a replica or is about
     /// to be hedged.
-    pub(crate) fn interval(&self, is_searching: bool) -> Duration {
-        match (is_searching, self.stored.table.is_at_rest()) {
+    pub(crate) fn pass_interval(&self, needs_early_tick: bool) -> Duration {
+        match (needs_early_tick, self.stored_table.table.is_at_rest()) {
             (true, _) => PASS_INTERVAL_MIN,
             (false, true) => IDLE_INTERVAL,
             (false, false) => BUSY_INTERVAL,
@@ -341,16 +352,16 @@ impl NodeAgent {
     /// Adds or updates this node's entry in the table. Also corrects its role in each shard for which the table lists a
     /// replica here that does not exist.
     fn register(&self, table: &mut Table, own_shards: &BTreeSet<ShardId>) {
-        planner::record_flag(table, self.me, self.consistency_flag, &self.resting);
+        planner::record_consistency_flag(table, self.me, self.consistency_flag, &self.resting);
         // Below wire level 23 the table cannot record that a node is new.
         let joins_formed_cluster = !table.shards.is_empty() && self.level >= LEVEL_23;
         let new_until = joins_formed_cluster
-            .then(|| WallTime(self.wall.0.saturating_add(NEWCOMER_TIME.as_millis() as u64)));
+            .then(|| WallTime(self.wall.0.saturating_add(VISITOR_TIME.as_millis() as u64)));
         let entry =
             table.nodes.entry(self.me).or_insert(NodeEntry { new_until, ..NodeEntry::default() });
         entry.new_until.take_if(|until| *until <= self.wall);
         (entry.redis, entry.flag, entry.is_volatile) =
-            (self.redis, self.consistency_flag, self.is_volatile);
+            (self.redis_address, self.consistency_flag, self.is_volatile);
         for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
             match placement.role(self.me).filter(|_| !own_shards.contains(&shard)) {
                 // The replica is deleted already, so the move is complete.

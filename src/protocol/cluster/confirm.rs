@@ -49,22 +49,22 @@ impl Confirmation {
 
     /// Returns whether `nodes` is not empty and all of them have confirmed. The first call for a placement `version`
     /// and set of `nodes` begins a check, which captures the version vector to confirm. Later calls resend the request.
-    /// `step` supplies this replica's shard and the current time.
+    /// `cx` supplies this replica's shard and the current time.
     pub(super) fn poll(
         &mut self,
-        step: &ReplicaContext<'_>,
+        cx: &ReplicaContext<'_>,
         version: u64,
         nodes: impl IntoIterator<Item = NodeId>,
         outbox: &mut Vec<Outgoing>,
     ) -> bool {
         let (version_and_nodes, now) =
-            ((version, nodes.into_iter().collect::<BTreeSet<_>>()), step.now);
+            ((version, nodes.into_iter().collect::<BTreeSet<_>>()), cx.now);
         self.check.take_if(|check| {
             check.version_and_nodes != version_and_nodes || now.since(check.began) >= CHECK_TIMEOUT
         });
         let check = self.check.get_or_insert_with(|| {
             self.last_id += 1;
-            let (epoch, vector) = (step.shard.state().epoch(), step.shard.vector().to_send());
+            let (epoch, vector) = (cx.shard.state().epoch(), cx.shard.vector().to_send());
             let (_, nodes) = &version_and_nodes;
             let unconfirmed = nodes.clone();
             Check { unconfirmed, version_and_nodes, epoch, vector, began: now, send_at: now }

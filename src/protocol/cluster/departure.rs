@@ -17,17 +17,18 @@ use crate::protocol::shard::Shard;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TooFewNodes {
     /// The other nodes that are up and can take replicas.
-    pub(crate) remaining: usize,
+    pub(crate) remaining_nodes: usize,
     /// The configured number of replicas per shard.
-    pub(crate) wanted: usize,
+    pub(crate) replica_count: usize,
 }
 
 /// Marks this node as draining, if enough others are up to take its replicas.
-pub(crate) fn begin(table: &mut Table, overview: &Overview) -> Result<(), TooFewNodes> {
-    let remaining = overview.eligible_nodes(table).filter(|node| *node != overview.me).count();
-    let wanted = overview.layout.replicas();
-    if remaining < wanted {
-        return Err(TooFewNodes { remaining, wanted });
+pub(crate) fn begin_drain(table: &mut Table, overview: &Overview) -> Result<(), TooFewNodes> {
+    let remaining_nodes =
+        overview.eligible_nodes(table).filter(|node| *node != overview.me).count();
+    let replica_count = overview.layout.replicas();
+    if remaining_nodes < replica_count {
+        return Err(TooFewNodes { remaining_nodes, replica_count });
     }
     mark_draining(table, overview.me);
     Ok(())
@@ -39,7 +40,7 @@ pub(crate) fn mark_draining(table: &mut Table, node: NodeId) {
 }
 
 /// Cancels a drain. Returns whether the node was draining.
-pub(crate) fn cancel(table: &mut Table, node: NodeId) -> bool {
+pub(crate) fn cancel_drain(table: &mut Table, node: NodeId) -> bool {
     table.nodes.get_mut(&node).is_some_and(|entry| std::mem::take(&mut entry.is_draining))
 }
 
@@ -61,7 +62,7 @@ pub(crate) fn must_evacuate(overview: &Overview, shards_needing_vote: &[ShardId]
 }
 
 /// Begins an evacuation. Returns false, and changes nothing, if no other node can take replicas.
-pub(crate) fn evacuate(
+pub(crate) fn begin_evacuation(
     table: &mut Table,
     overview: &Overview,
     shards_needing_vote: &[ShardId],
@@ -78,7 +79,7 @@ pub(crate) fn evacuate(
         if let Some(placement) = table.shards.get_mut(usize::from(shard.0))
             && placement.role(me) == Some(Role::Serving)
             && !is_last_copy(overview, placement)
-            && overview.are_up(placement)
+            && overview.are_replicas_up(placement)
         {
             placement.set_role(me, Role::Leaving);
         }
@@ -129,6 +130,6 @@ pub(crate) fn is_needed_for_voter_change(replica: &Shard, now: Time) -> bool {
 
 /// Whether this node has the only serving replica of a shard.
 pub(crate) fn is_last_copy(overview: &Overview, placement: &Placement) -> bool {
-    let serving = placement.serving().filter(|node| !overview.gone.contains(node));
+    let serving = placement.serving().filter(|node| !overview.departed.contains(node));
     placement.is_open && serving.eq([overview.me])
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::agent::{Draft, Pass};
 use super::message::{Decline, Message};
 use super::replica::{Event, ReplicaDisposition};
-use super::route::{Route, Routed};
+use super::route::{Route, RouteOutput};
 use super::table::{StoredTable, Table};
 use crate::protocol::model::id::{NodeId, ShardId};
 
@@ -47,11 +47,11 @@ pub(crate) trait Host {
     fn routed(&self) -> Vec<ShardId>;
 
     /// Calls `change` on a shard's route. Then sends the messages and delivers the outcomes that `change` has put into
-    /// the `Routed` output.
+    /// the `RouteOutput` output.
     fn with_route(
         &mut self,
         shard: ShardId,
-        change: impl FnOnce(&mut Route<CallWaiter>, &mut Routed<CallWaiter>),
+        change: impl FnOnce(&mut Route<CallWaiter>, &mut RouteOutput<CallWaiter>),
     );
 
     /// Sends a message, which may be for this node.
@@ -64,7 +64,7 @@ pub(crate) trait Host {
 /// Performs the main part of a pass: creates the replicas that the table assigns to this node, reconciles each replica,
 /// and deletes those that ask for it. Returns the draft with the replicas' edits.
 pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
-    let Pass { shards_to_create, changed, mut draft } = pass;
+    let Pass { shards_to_create, changed_table, mut draft } = pass;
     for shard in &shards_to_create - &host.replica_shards() {
         host.create(shard);
     }
@@ -81,14 +81,14 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
         }
     }
     // If the cluster's wire level has tickets, the routes give them to the strong writes that they forward.
-    if let Some((incarnation, level)) = draft.tickets() {
+    if let Some((incarnation, level)) = draft.ticket_settings() {
         for shard in host.routed() {
-            host.with_route(shard, |route, _| route.use_tickets(incarnation, level));
+            host.with_route(shard, |route, _| route.enable_tickets(incarnation, level));
         }
     }
     // Publish a changed table last. Otherwise a route could follow it to this node's replica before that replica has
     // acted on the change, and the replica would decline the request.
-    if let Some(stored) = changed {
+    if let Some(stored) = changed_table {
         host.publish(stored);
     }
     draft
@@ -134,14 +134,14 @@ pub(crate) fn update_routes(
 /// Runs the routes' timers, which retry requests, send them to a further replica (*hedge*), or time them out. Returns
 /// whether to call this again soon, because a request has no replica yet or is about to be hedged.
 pub(crate) fn tick_routes(host: &mut impl Host) -> bool {
-    let (now, mut is_searching) = (host.now(), false);
+    let (now, mut needs_early_tick) = (host.now(), false);
     for shard in host.routed() {
         host.with_route(shard, |route, out| {
             route.tick(now, out);
-            is_searching |= route.is_searching();
+            needs_early_tick |= route.needs_early_tick();
         });
     }
-    is_searching
+    needs_early_tick
 }
 
 /// Passes a message to the route or the replica that it is for.

@@ -117,7 +117,7 @@ pub(crate) struct Outgoing {
 
 impl Message {
     pub(crate) fn encode(&self, shard: ShardId) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(self.bytes());
+        let mut bytes = Vec::with_capacity(self.estimated_bytes());
         bytes.extend(FRAME_MARK);
         msgpack::append(&mut bytes, &(shard, self));
         bytes
@@ -125,7 +125,11 @@ impl Message {
 
     /// Splits `frame`, this message's encoding, into parts for a large-value transfer. Returns `None` if the message is
     /// sent whole.
-    pub(crate) fn cut<'a>(&self, shard: ShardId, frame: &'a Bytes) -> Option<MessageSplitter<'a>> {
+    pub(crate) fn split_for_transfer<'a>(
+        &self,
+        shard: ShardId,
+        frame: &'a Bytes,
+    ) -> Option<MessageSplitter<'a>> {
         let (kind, id, split_payloads): (_, _, fn(&mut MessageSplitter<'a>, &[u8])) = match self {
             Self::Batch(batch) => (Kind::Request, batch.id, MessageSplitter::split_requests),
             Self::Replies { batch, .. } => (Kind::Reply, *batch, MessageSplitter::split_replies),
@@ -145,9 +149,9 @@ impl Message {
     }
 
     /// Returns the approximate encoded size.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn estimated_bytes(&self) -> usize {
         let payload_bytes: usize = match self {
-            Self::Batch(batch) => batch.calls.iter().map(Call::bytes).sum(),
+            Self::Batch(batch) => batch.calls.iter().map(Call::estimated_bytes).sum(),
             Self::Replies { replies, .. } => replies.iter().map(|(_, it)| it.bytes()).sum(),
             _ => 0,
         };
@@ -177,7 +181,7 @@ impl Message {
 
 impl Call {
     /// Returns the approximate encoded size.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn estimated_bytes(&self) -> usize {
         self.operation.len() + CALL_OVERHEAD_BYTES
     }
 }

@@ -35,12 +35,12 @@ const SWITCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The stage of a leaving replica's hand-over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum HandOverStage {
     /// The replica is still in the roster, and hands over its vote.
-    Member,
+    InRoster,
     /// The serving replicas have confirmed its writes. It has written its departure to the roster, and waits for them
     /// to confirm that write too.
-    Left {
+    LeftRoster {
         since: Time,
     },
     /// The departure is confirmed. If the replica has become a voter again meanwhile, it waits to be removed.
@@ -51,7 +51,7 @@ enum Stage {
 /// A replica's progress in its own hand-over, and its state as the shard's driver.
 #[derive(Debug)]
 pub(super) struct Mover {
-    stage: Stage,
+    stage: HandOverStage,
     pub(super) confirmation: Confirmation,
     /// The earliest time of the next attempt to switch the mode.
     next_switch_at: Time,
@@ -60,35 +60,35 @@ pub(super) struct Mover {
 impl Mover {
     pub(super) fn new(seed: u64) -> Self {
         let confirmation = Confirmation::new(seed);
-        Self { stage: Stage::Member, confirmation, next_switch_at: Time::START }
+        Self { stage: HandOverStage::InRoster, confirmation, next_switch_at: Time::START }
     }
 
     /// Whether the replica has handed everything over.
     pub(super) fn is_done(&self) -> bool {
-        self.stage == Stage::Done
+        self.stage == HandOverStage::Done
     }
 
     /// Cancels the hand-over, and rejoins the roster if the replica had left it.
-    pub(super) fn cancel_leave(&mut self, step: &mut ReplicaContext<'_>) {
-        if std::mem::replace(&mut self.stage, Stage::Member) != Stage::Member {
+    pub(super) fn cancel_hand_over(&mut self, cx: &mut ReplicaContext<'_>) {
+        if std::mem::replace(&mut self.stage, HandOverStage::InRoster) != HandOverStage::InRoster {
             // `Stay` makes the shard rejoin the roster.
-            step.request(Request::Stay);
+            cx.request(Request::Stay);
             self.confirmation.reset();
         }
     }
 
     /// Takes the next step of a hand-over. The replica must have no request in flight.
-    pub(super) fn leave(
+    pub(super) fn advance_hand_over(
         &mut self,
-        step: &mut ReplicaContext<'_>,
+        cx: &mut ReplicaContext<'_>,
         placement: &Placement,
         outbox: &mut Vec<Outgoing>,
     ) {
         // If a resync is pending, it may yet turn some of this replica's writes into orphans, which no other replica
         // would have. So ask for no confirmation until the resync is over.
-        let mut are_writes_confirmed = |step: &ReplicaContext<'_>| {
-            !step.shard.is_resync_pending()
-                && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
+        let mut are_writes_confirmed = |cx: &ReplicaContext<'_>| {
+            !cx.shard.is_resync_pending()
+                && self.confirmation.poll(cx, placement.changed_in, placement.serving(), outbox)
         };
         self.stage = match self.stage {
             // Before the replica leaves the roster, the log must no longer need its vote. Its successor may have to
@@ -96,20 +96,22 @@ impl Mover {
             //
             // Its handshakes with all serving replicas must also be complete (`is_open_to`), because a handshake may
             // start a resync that changes this replica's data.
-            Stage::Member
-                if !step.shard.has_vote()
-                    && placement.serving().all(|node| step.shard.is_open_to(node))
-                    && are_writes_confirmed(step) =>
+            HandOverStage::InRoster
+                if !cx.shard.has_vote()
+                    && placement.serving().all(|node| cx.shard.is_open_to(node))
+                    && are_writes_confirmed(cx) =>
             {
-                step.request(Request::Leave);
+                cx.request(Request::Leave);
                 self.confirmation.reset();
-                Stage::Left { since: step.now }
+                HandOverStage::LeftRoster { since: cx.now }
             }
-            Stage::Left { .. } if are_writes_confirmed(step) => Stage::ReleasingVote,
-            Stage::Left { since } if step.now.since(since) >= LEAVE_CONFIRM_TIMEOUT => {
-                return self.cancel_leave(step);
+            HandOverStage::LeftRoster { .. } if are_writes_confirmed(cx) => {
+                HandOverStage::ReleasingVote
             }
-            Stage::ReleasingVote if !step.shard.has_vote() => Stage::Done,
+            HandOverStage::LeftRoster { since } if cx.now.since(since) >= LEAVE_CONFIRM_TIMEOUT => {
+                return self.cancel_hand_over(cx);
+            }
+            HandOverStage::ReleasingVote if !cx.shard.has_vote() => HandOverStage::Done,
             stage => stage,
         };
     }
@@ -118,20 +120,20 @@ impl Mover {
     /// marks a joining replica as serving. Does nothing while this replica is behind its peers or the table's epoch.
     pub(super) fn drive(
         &mut self,
-        step: &mut ReplicaContext<'_>,
+        cx: &mut ReplicaContext<'_>,
         draft: &mut Draft,
         outbox: &mut Vec<Outgoing>,
     ) {
-        let is_up_to_date = step.shard.replica_state().is_current()
-            && step.shard.state().epoch() >= draft.placement(step.shard).epoch;
+        let is_up_to_date = cx.shard.replica_state().is_current()
+            && cx.shard.state().epoch() >= draft.placement(cx.shard).epoch;
         if !is_up_to_date {
             return;
         }
-        retire_former_members(step, draft);
-        self.follow_mode(step, draft);
-        let placement = draft.placement(step.shard);
-        let version = placement.changed_in;
-        let exchanges_writes_with = |node| step.shard.is_open_to(node);
+        retire_former_members(cx, draft);
+        self.follow_mode(cx, draft);
+        let placement = draft.placement(cx.shard);
+        let placement_version = placement.changed_in;
+        let exchanges_writes_with = |node| cx.shard.is_open_to(node);
         let joining = placement.joining().find(|(node, _)| exchanges_writes_with(*node));
         // A new shard opens once it is in the table's mode (`is_settled`) and all its replicas have confirmed the
         // driver's writes. In an open shard, a joining replica begins to serve once it has confirmed them, and the
@@ -139,9 +141,9 @@ impl Mover {
         if !placement.is_open {
             placement.is_open = placement.is_settled
                 && placement.nodes().all(exchanges_writes_with)
-                && self.confirmation.poll(step, version, placement.nodes(), outbox);
+                && self.confirmation.poll(cx, placement_version, placement.nodes(), outbox);
         } else if let Some((node, replaces)) = joining
-            && self.confirmation.poll(step, version, [node], outbox)
+            && self.confirmation.poll(cx, placement_version, [node], outbox)
         {
             placement.set_role(node, Role::Serving);
             if let Some(old) = replaces.filter(|old| placement.role(*old) == Some(Role::Serving)) {
@@ -151,56 +153,56 @@ impl Mover {
     }
 
     /// Switches the shard to the table's mode, and marks its placement as settled once it is in that mode.
-    fn follow_mode(&mut self, step: &mut ReplicaContext<'_>, draft: &mut Draft) {
-        let (mode, is_switching) = (draft.table.mode, step.shard.is_switching());
-        let awaits_repair = draft.repairable.contains(&step.shard.config().shard);
-        let placement = draft.placement(step.shard);
-        if step.shard.mode() == mode {
+    fn follow_mode(&mut self, cx: &mut ReplicaContext<'_>, draft: &mut Draft) {
+        let (mode, is_switching) = (draft.table.mode, cx.shard.is_switching());
+        let awaits_repair = draft.repairable_shards.contains(&cx.shard.config().shard);
+        let placement = draft.placement(cx.shard);
+        if cx.shard.mode() == mode {
             if !placement.is_settled && !is_switching {
-                (placement.is_settled, placement.epoch) = (true, step.shard.state().epoch());
+                (placement.is_settled, placement.epoch) = (true, cx.shard.state().epoch());
             }
             return;
         }
         // A switch to strong mode needs all of the shard's members. So wait until all exchange writes with this
         // replica, and the set of members is not about to change. It changes by a move, or by a repair, which adds a
         // missing replica.
-        let is_possible = mode == Mode::Eventual
+        let can_switch = mode == Mode::Eventual
             || !awaits_repair
                 && !placement.is_moving()
-                && placement.nodes().all(|node| step.shard.is_open_to(node));
+                && placement.nodes().all(|node| cx.shard.is_open_to(node));
         // A newer table might have the other mode, so act only on a table that is proved to be the latest.
-        if is_possible
+        if can_switch
             && !is_switching
-            && self.next_switch_at <= step.now
+            && self.next_switch_at <= cx.now
             && draft.is_current_or_request_proof()
         {
-            self.next_switch_at = step.now + SWITCH_INTERVAL;
-            step.request(Request::Switch(&SwitchOrder::to(mode)));
+            self.next_switch_at = cx.now + SWITCH_INTERVAL;
+            cx.request(Request::Switch(&SwitchOrder::to(mode)));
         }
     }
 }
 
 /// Returns the replicas that should not vote: leaving ones, and all but the preferred primary if the shard is
 /// configured for only one voter.
-pub(super) fn abstaining(placement: &Placement, voters: usize) -> BTreeSet<NodeId> {
+pub(super) fn abstaining_nodes(placement: &Placement, voter_count: usize) -> BTreeSet<NodeId> {
     let preferred = placement.serving().next();
     let abstains = |(node, role): &&(NodeId, Role)| {
-        *role == Role::Leaving || voters == 1 && preferred.is_some_and(|it| it != *node)
+        *role == Role::Leaving || voter_count == 1 && preferred.is_some_and(|it| it != *node)
     };
     placement.members.iter().filter(abstains).map(|(node, _)| *node).collect()
 }
 
 /// Retires the roster's members that were dropped from the table without a hand-over. They would otherwise block
 /// tombstone collection and keep their votes.
-fn retire_former_members(step: &mut ReplicaContext<'_>, draft: &mut Draft) {
-    let placement = draft.placement(step.shard);
-    let active = step.shard.members().filter(|(_, member)| member.state == State::Active);
+fn retire_former_members(cx: &mut ReplicaContext<'_>, draft: &mut Draft) {
+    let placement = draft.placement(cx.shard);
+    let active = cx.shard.members().filter(|(_, member)| member.state == State::Active);
     let former: Vec<NodeId> =
         active.map(|(node, _)| node).filter(|node| placement.role(*node).is_none()).collect();
     // A newer table might list these members, so act only on a table that is proved to be the latest.
     if !former.is_empty() && draft.is_current_or_request_proof() {
         for node in former {
-            step.request(Request::Retire { node });
+            cx.request(Request::Retire { node });
         }
     }
 }
@@ -230,11 +232,11 @@ mod tests {
                 output,
                 now,
                 wall: WallTime(0),
-                unwritable: None,
+                unwritable_reason: None,
                 is_stopping: false,
-                shortage: None,
+                shortage_reason: None,
             };
-            Mover::new(1).leave(&mut step, &placement, &mut outbox);
+            Mover::new(1).advance_hand_over(&mut step, &placement, &mut outbox);
             assert_eq!(outbox.is_empty(), left_out);
         }
     }

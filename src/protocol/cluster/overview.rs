@@ -20,12 +20,12 @@ pub(crate) struct Overview {
     /// This node and its linked peers.
     pub(crate) up: BTreeSet<NodeId>,
     /// The members that have left or were retired.
-    pub(crate) gone: BTreeSet<NodeId>,
+    pub(crate) departed: BTreeSet<NodeId>,
     names: BTreeMap<NodeId, String>,
     /// Whether the control shard can change the table.
     pub(crate) has_quorum: bool,
     /// How many more nodes must start before the cluster *forms*, that is, assigns and opens its shards.
-    pub(crate) missing: usize,
+    pub(crate) missing_node_count: usize,
     /// The absent members that shut down cleanly.
     pub(crate) resting: BTreeSet<NodeId>,
     /// The cluster's wire level.
@@ -44,9 +44,9 @@ impl Overview {
         let me = control.config().node;
         let up: BTreeSet<_> = control.peers().chain([me]).collect();
         let strong = control.strong_status();
-        let gone = control.members().filter(|(_, member)| member.state != State::Active);
+        let departed = control.members().filter(|(_, member)| member.state != State::Active);
         let names = control.members().map(|(node, member)| (node, member.name.clone()));
-        let missing = if stored.table.shards.is_empty() {
+        let missing_node_count = if stored.table.shards.is_empty() {
             layout.replicas().saturating_sub(up.len()).max(strong.missing_to_start)
         } else {
             0
@@ -61,12 +61,12 @@ impl Overview {
             layout,
             stored,
             up,
-            gone: gone.map(|(node, _)| node).collect(),
+            departed: departed.map(|(node, _)| node).collect(),
             names: names.chain([(me, control.config().name.clone())]).collect(),
             has_quorum: control.has_working_majority()
                 || reaches_majority && !control.is_superseded(),
-            missing,
-            resting: control.stopped_members().collect(),
+            missing_node_count,
+            resting: control.resting_members().collect(),
             level: control.wire_level(),
             consistency_flag,
         }
@@ -74,7 +74,7 @@ impl Overview {
 
     /// Returns the members to plan for: those that are up, and those that are down but have a replica, and so are
     /// expected back.
-    pub(crate) fn awaited(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn expected_members(&self) -> BTreeSet<NodeId> {
         let mut members = self.members();
         members.retain(|node| self.up.contains(node) || !self.shards_of(*node).is_empty());
         members
@@ -101,7 +101,7 @@ impl Overview {
     /// The members that have neither left nor been retired, whether or not the placement table lists them yet.
     pub(crate) fn members(&self) -> BTreeSet<NodeId> {
         let all = self.names.keys().chain(self.table().nodes.keys()).chain(&self.up);
-        all.copied().filter(|node| !self.gone.contains(node)).collect()
+        all.copied().filter(|node| !self.departed.contains(node)).collect()
     }
 
     pub(crate) fn name(&self, node: NodeId) -> &str {
@@ -116,7 +116,7 @@ impl Overview {
     /// The nodes of `table` that are up and can take replicas.
     pub(crate) fn eligible_nodes(&self, table: &Table) -> impl Iterator<Item = NodeId> {
         let staying = table.nodes.keys().copied().filter(|node| table.takes_replicas(*node));
-        staying.filter(|it| self.up.contains(it) && !self.gone.contains(it))
+        staying.filter(|it| self.up.contains(it) && !self.departed.contains(it))
     }
 
     /// The shards whose placement passes `test`.
@@ -131,17 +131,17 @@ impl Overview {
     }
 
     /// Whether all nodes with a replica in `placement` are up.
-    pub(crate) fn are_up(&self, placement: &Placement) -> bool {
+    pub(crate) fn are_replicas_up(&self, placement: &Placement) -> bool {
         placement.nodes().all(|node| self.up.contains(&node))
     }
 
     /// Returns the table as it would be after the planner's next step, if exactly the nodes in `up` were up. This
     /// prediction removes departed members, applies the nodes' `--consistency` flags and plans moves. It omits the
-    /// planner's other edits: `leave_out`, `remove_resting` and `keep_copies`.
+    /// planner's other edits: `leave_out_of_switch`, `remove_resting` and `keep_copies_after_loss`.
     pub(crate) fn planned_table(&self, up: &BTreeSet<NodeId>) -> Table {
         let mut table = self.table().clone();
-        planner::remove_departed(&mut table, &self.gone, self.level);
-        planner::follow_flags(&mut table, &self.resting);
+        planner::remove_departed(&mut table, &self.departed, self.level);
+        planner::follow_consistency_flags(&mut table, &self.resting);
         planner::plan(&mut table, self.layout, up);
         table
     }
@@ -155,6 +155,8 @@ impl Overview {
         table.is_at_rest()
             && live.all(|node| table.nodes.contains_key(node))
             && table.nodes.values().all(|entry| !entry.is_draining)
-            && [&self.up, &self.awaited()].into_iter().all(|up| self.planned_table(up) == *table)
+            && [&self.up, &self.expected_members()]
+                .into_iter()
+                .all(|up| self.planned_table(up) == *table)
     }
 }

@@ -6,7 +6,7 @@
 //! node moves no more replicas than necessary.
 //!
 //! A node that is merely down keeps its replicas. There are two exceptions: a node that blocks a mode switch
-//! ([`leave_out`]), and a *resting* node, which has shut down cleanly ([`remove_resting`]).
+//! ([`leave_out_of_switch`]), and a *resting* node, which has shut down cleanly ([`remove_resting`]).
 //!
 //! A *visitor* is a node that was added recently and may soon leave again. The planner avoids placing a shard's
 //! majority on visitors.
@@ -27,21 +27,21 @@ use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::majority::Tally;
 
 /// The most replicas that catch up at one node at the same time, so that the node can still serve its clients.
-const JOINS_PER_NODE_MAX: usize = 2;
+const JOINING_PER_NODE_MAX: usize = 2;
 
-/// Removes the nodes in `gone`, which have left or were retired, from the table and from all shards.
+/// Removes the nodes in `departed`, which have left or were retired, from the table and from all shards.
 ///
 /// If all serving replicas of a shard were on such nodes, those replicas stay listed, because a node may return with
 /// the data. A node without a data directory (`is_volatile`) loses its data when it stops, so from wire `level` 22 its
 /// replicas are removed even then. A shard that is left without any replica restarts empty.
-pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level: u8) {
+pub(crate) fn remove_departed(table: &mut Table, departed: &BTreeSet<NodeId>, level: u8) {
     let may_restart_empty = level >= LEVEL_22;
     let is_volatile =
         |node: &NodeId| may_restart_empty && table.nodes.get(node).is_some_and(|it| it.is_volatile);
     for placement in &mut table.shards {
-        let is_lost = placement.is_lost(gone);
+        let is_lost = placement.is_lost(departed);
         placement.members.retain(|(node, role)| {
-            !gone.contains(node) || is_lost && *role == Role::Serving && !is_volatile(node)
+            !departed.contains(node) || is_lost && *role == Role::Serving && !is_volatile(node)
         });
         if may_restart_empty && is_lost && placement.members.is_empty() {
             *placement = Placement { emptied_in: Some(table.version + 1), ..Placement::default() };
@@ -51,12 +51,16 @@ pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level:
             leaving.for_each(|(_, role)| *role = Role::Serving);
         }
     }
-    table.nodes.retain(|node, _| !gone.contains(node));
+    table.nodes.retain(|node, _| !departed.contains(node));
 }
 
 /// Removes `absent` nodes from the shards whose switch to strong mode is waiting for them. A shard with no serving
 /// replica that is `up` keeps its members.
-pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTreeSet<NodeId>) {
+pub(crate) fn leave_out_of_switch(
+    table: &mut Table,
+    absent: &BTreeSet<NodeId>,
+    up: &BTreeSet<NodeId>,
+) {
     for placement in table.shards.iter_mut().filter(|it| it.is_open && !it.is_settled) {
         if table.mode == Mode::Strong && placement.serving().any(|node| up.contains(&node)) {
             placement.members.retain(|(node, _)| !absent.contains(node));
@@ -77,18 +81,19 @@ pub(crate) fn remove_resting(
     up: &BTreeSet<NodeId>,
     stopping: Option<NodeId>,
 ) {
-    let others = up.iter().copied().filter(|node| Some(*node) != stopping).collect();
+    let up_without_stopping = up.iter().copied().filter(|node| Some(*node) != stopping).collect();
     for index in 0..table.shards.len() {
         let placement = &table.shards[index];
-        let missing = layout.replicas().saturating_sub(placement.members.len());
+        let missing_count = layout.replicas().saturating_sub(placement.members.len());
         let resting_node = placement.nodes().find(|node| resting.contains(node));
         let replaceable = resting_node.filter(|_| {
-            // A spare node is one that could take a replica of this shard. `missing` of them are needed for the
+            // A spare node is one that could take a replica of this shard. `missing_count` of them are needed for the
             // replicas that the shard lacks already, and the replacement needs one more.
-            table.spare_nodes(placement).filter(|node| up.contains(node)).count() > missing
+            table.spare_nodes(placement).filter(|node| up.contains(node)).count() > missing_count
                 && placement.is_at_rest()
                 && placement.is_served_by(up, table.mode, layout)
-                && (stopping.is_none() || !placement.is_served_by(&others, table.mode, layout))
+                && (stopping.is_none()
+                    || !placement.is_served_by(&up_without_stopping, table.mode, layout))
         });
         if let Some(node) = replaceable {
             table.shards[index].remove(node);
@@ -101,21 +106,23 @@ pub(crate) fn remove_resting(
 /// Suppose that a shard is on A, B and C, that D is joining to replace C, and that A is lost. The move would leave only
 /// B and D. So D becomes an additional copy instead, and C stays. If C is already leaving, it joins again, unless its
 /// node may not have replicas.
-pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
+pub(crate) fn keep_copies_after_loss(table: &mut Table, layout: Layout) {
     let staying: BTreeSet<_> =
         table.nodes.keys().copied().filter(|it| table.takes_replicas(*it)).collect();
     for placement in table.shards.iter_mut().filter(|placement| placement.is_moving()) {
         let is_serving = |node: &NodeId| placement.role(*node) == Some(Role::Serving);
         let added_copies =
             placement.joining().filter(|(_, old)| !old.as_ref().is_some_and(is_serving));
-        let copies = placement.serving().count() + added_copies.count();
-        let revisable = placement.members.iter().filter(|(node, role)| match role {
+        let copies_after_move = placement.serving().count() + added_copies.count();
+        let could_become_copies = placement.members.iter().filter(|(node, role)| match role {
             Role::Joining { replaces } => replaces.as_ref().is_some_and(is_serving),
             Role::Leaving => staying.contains(node),
             Role::Serving => false,
         });
-        let missing = layout.replicas().saturating_sub(copies);
-        for node in revisable.map(|(node, _)| *node).take(missing).collect::<Vec<_>>() {
+        let missing_count = layout.replicas().saturating_sub(copies_after_move);
+        for node in
+            could_become_copies.map(|(node, _)| *node).take(missing_count).collect::<Vec<_>>()
+        {
             placement.set_role(node, Role::Joining { replaces: None });
         }
     }
@@ -124,7 +131,7 @@ pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
 /// Switches the table's mode once a majority of the nodes run with the same `--consistency` flag, unless that is the
 /// flag that the cluster applied last (`Table::flag`). `resting` nodes may be left out of the count. Before any shard
 /// is assigned, one node's `strong` is enough.
-pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
+pub(crate) fn follow_consistency_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     for mode in [Mode::Eventual, Mode::Strong] {
         let requests_mode = |node: &NodeId| table.nodes[node].flag == Some(mode);
         let is_requested = if table.shards.is_empty() {
@@ -143,11 +150,11 @@ pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
 /// Records a registered node's `--consistency` flag.
 ///
 /// Suppose that the nodes start with `--consistency strong`, and an operator later runs `quorumor mode eventual`. The
-/// flags must not undo that command, so `follow_flags` ignores the flag that the cluster applied last (`Table::flag`).
+/// flags must not undo that command, so `follow_consistency_flags` ignores the flag that the cluster applied last (`Table::flag`).
 /// But if the nodes are then restarted without the flag, and later with it again, that is a new request. So when a
 /// node's flag changes to the last applied one, and too few nodes were running with it for a switch, this clears
 /// `Table::flag`.
-pub(crate) fn record_flag(
+pub(crate) fn record_consistency_flag(
     table: &mut Table,
     node: NodeId,
     flag: Option<Mode>,
@@ -177,12 +184,12 @@ pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
     let mut has_waiting_repairs = false;
     for (index, placement) in table.shards.iter_mut().enumerate() {
         if placement.members.is_empty() && !placement.is_open {
-            planner.assign(index, placement);
+            planner.assign_new_shard(index, placement);
         } else if placement.is_at_rest() || placement.lacks_copies(layout) {
             has_waiting_repairs |= !planner.repair_or_drain(index, placement);
         }
     }
-    // Do not balance while a repair is waiting. It waits because its target node already has `JOINS_PER_NODE_MAX`
+    // Do not balance while a repair is waiting. It waits because its target node already has `JOINING_PER_NODE_MAX`
     // joins, and a balancing move could take the next turn there.
     while !has_waiting_repairs && planner.balance(&mut table.shards) {}
     if table.shards.iter().all(|placement| !placement.is_moving()) {
@@ -193,7 +200,7 @@ pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
 /// The nodes' loads during one call of `plan`.
 struct Planner<'a> {
     /// The configured number of replicas per shard.
-    replicas: usize,
+    replicas_per_shard: usize,
     up: &'a BTreeSet<NodeId>,
     /// The nodes that must give up their replicas: they are leaving, or have no data directory in a cluster that stores
     /// its data on disk.
@@ -206,9 +213,9 @@ struct Planner<'a> {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Load {
     /// How many replicas the node will have when the running moves have ended.
-    replicas: usize,
+    replica_count: usize,
     /// How many of those replicas are still catching up.
-    joins: usize,
+    joining_count: usize,
 }
 
 impl<'a> Planner<'a> {
@@ -216,12 +223,17 @@ impl<'a> Planner<'a> {
         let (draining, staying): (BTreeSet<_>, BTreeSet<_>) =
             table.nodes.keys().copied().partition(|node| !table.takes_replicas(*node));
         let loads = staying.intersection(up).map(|node| (*node, Load::default())).collect();
-        let mut planner =
-            Self { replicas: layout.replicas(), up, draining, visitors: table.visitors(), loads };
+        let mut planner = Self {
+            replicas_per_shard: layout.replicas(),
+            up,
+            draining,
+            visitors: table.visitors(),
+            loads,
+        };
         for placement in &table.shards {
             placement.serving().for_each(|node| planner.adjust_loads(Some(node), None));
             for (node, replaces) in placement.joining() {
-                planner.count_join(node, replaces);
+                planner.count_joining(node, replaces);
             }
         }
         planner
@@ -229,21 +241,21 @@ impl<'a> Planner<'a> {
 
     fn adjust_loads(&mut self, gaining_node: Option<NodeId>, losing_node: Option<NodeId>) {
         if let Some(load) = gaining_node.and_then(|node| self.loads.get_mut(&node)) {
-            load.replicas += 1;
+            load.replica_count += 1;
         }
         if let Some(load) = losing_node.and_then(|node| self.loads.get_mut(&node)) {
-            load.replicas = load.replicas.saturating_sub(1);
+            load.replica_count = load.replica_count.saturating_sub(1);
         }
     }
 
-    fn count_join(&mut self, node: NodeId, replaces: Option<NodeId>) {
+    fn count_joining(&mut self, node: NodeId, replaces: Option<NodeId>) {
         self.adjust_loads(Some(node), replaces);
-        self.loads.entry(node).and_modify(|load| load.joins += 1);
+        self.loads.entry(node).and_modify(|load| load.joining_count += 1);
     }
 
-    fn begin_join(&mut self, placement: &mut Placement, node: NodeId, replaces: Option<NodeId>) {
+    fn add_joining(&mut self, placement: &mut Placement, node: NodeId, replaces: Option<NodeId>) {
         placement.set_role(node, Role::Joining { replaces });
-        self.count_join(node, replaces);
+        self.count_joining(node, replaces);
     }
 
     /// Whether giving `node` a replica, in place of the one on `replaces`, would put so many of the shard's replicas on
@@ -258,7 +270,7 @@ impl<'a> Planner<'a> {
             placement.nodes().filter(|it| Some(*it) != replaces && self.visitors.contains(it));
         // Visitors may have a minority of the replicas. With one or two replicas, that would be none. But such a shard
         // loses its majority with any replica, visitor or not, so allow one visitor.
-        let visitors_max = ((self.replicas - 1) / 2).max(1);
+        let visitors_max = ((self.replicas_per_shard - 1) / 2).max(1);
         self.visitors.contains(&node) && other_visitors.count() >= visitors_max
     }
 
@@ -267,12 +279,12 @@ impl<'a> Planner<'a> {
     /// replacements for a lost node's replicas are spread over many nodes.
     fn least_loaded(
         &self,
-        shard: usize,
+        shard_index: usize,
         placement: &Placement,
         replaces: Option<NodeId>,
     ) -> Option<(NodeId, Load)> {
         let tie_breaker =
-            |node: NodeId| XxHash3_64::oneshot_with_seed(shard as u64, &node.to_bytes());
+            |node: NodeId| XxHash3_64::oneshot_with_seed(shard_index as u64, &node.to_bytes());
         let others = self.loads.iter().filter(|(node, _)| placement.role(**node).is_none());
         others.map(|(node, load)| (*node, *load)).min_by_key(|(node, load)| {
             (self.would_depend_on_visitors(placement, *node, replaces), *load, tie_breaker(*node))
@@ -280,9 +292,9 @@ impl<'a> Planner<'a> {
     }
 
     /// Chooses the replicas of a new shard.
-    fn assign(&mut self, shard: usize, placement: &mut Placement) {
-        while placement.members.len() < self.replicas
-            && let Some((node, _)) = self.least_loaded(shard, placement, None)
+    fn assign_new_shard(&mut self, shard_index: usize, placement: &mut Placement) {
+        while placement.members.len() < self.replicas_per_shard
+            && let Some((node, _)) = self.least_loaded(shard_index, placement, None)
         {
             placement.set_role(node, Role::Serving);
             self.adjust_loads(Some(node), None);
@@ -291,10 +303,10 @@ impl<'a> Planner<'a> {
 
     /// Corrects a shard's replica count, whether too high or too low, or moves its replica off a draining node. Returns
     /// false if the move must wait because the target node has too many joins.
-    fn repair_or_drain(&mut self, shard: usize, placement: &mut Placement) -> bool {
+    fn repair_or_drain(&mut self, shard_index: usize, placement: &mut Placement) -> bool {
         let draining_node = placement.serving().find(|node| self.draining.contains(node));
         let copies = placement.members.len();
-        if copies > self.replicas {
+        if copies > self.replicas_per_shard {
             let load = |node: &NodeId| self.loads.get(node).copied();
             if let Some(node) = draining_node.or_else(|| placement.serving().max_by_key(load))
                 && self.are_up(placement)
@@ -306,15 +318,17 @@ impl<'a> Planner<'a> {
         }
         // Add a missing copy if a serving replica is up to copy from. Otherwise replace the draining node's replica.
         let replaces = match draining_node {
-            _ if copies < self.replicas && placement.serving().any(|it| self.up.contains(&it)) => {
+            _ if copies < self.replicas_per_shard
+                && placement.serving().any(|it| self.up.contains(&it)) =>
+            {
                 None
             }
             Some(node) if self.are_up(placement) => Some(node),
             _ => return true,
         };
-        match self.least_loaded(shard, placement, replaces) {
-            Some((_, load)) if load.joins >= JOINS_PER_NODE_MAX => return false,
-            Some((node, _)) => self.begin_join(placement, node, replaces),
+        match self.least_loaded(shard_index, placement, replaces) {
+            Some((_, load)) if load.joining_count >= JOINING_PER_NODE_MAX => return false,
+            Some((node, _)) => self.add_joining(placement, node, replaces),
             None => {}
         }
         true
@@ -322,7 +336,7 @@ impl<'a> Planner<'a> {
 
     /// Begins one balancing move. Returns whether there was one.
     fn balance(&mut self, shards: &mut [Placement]) -> bool {
-        let Some(load_max) = self.loads.values().map(|load| load.replicas).max() else {
+        let Some(load_max) = self.loads.values().map(|load| load.replica_count).max() else {
             return false;
         };
         // Ignore a visitor that cannot take over any replica from the fullest nodes without its shard depending on
@@ -334,8 +348,11 @@ impl<'a> Planner<'a> {
                         && self.move_source(placement, node, load_max).is_some()
                 })
         };
-        let taker_loads =
-            self.loads.iter().filter(|(node, _)| can_take(**node)).map(|(_, load)| load.replicas);
+        let taker_loads = self
+            .loads
+            .iter()
+            .filter(|(node, _)| can_take(**node))
+            .map(|(_, load)| load.replica_count);
         // With a difference of one, a move would only swap the two loads.
         let Some(load_min) = taker_loads.min().filter(|load_min| load_max >= load_min + 2) else {
             return false;
@@ -346,20 +363,21 @@ impl<'a> Planner<'a> {
             let (to, from) = self.balancing_move(index, placement, load_min, load_max)?;
             Some((placement, to, from))
         });
-        found.map(|(placement, to, from)| self.begin_join(placement, to, Some(from))).is_some()
+        found.map(|(placement, to, from)| self.add_joining(placement, to, Some(from))).is_some()
     }
 
-    /// Finds a move of shard `index` from a node with `load_max` replicas to one with `load_min`. Returns `(to, from)`.
+    /// Finds a move of shard `shard_index` from a node with `load_max` replicas to one with `load_min`. Returns `(to, from)`.
     fn balancing_move(
         &self,
-        index: usize,
+        shard_index: usize,
         placement: &Placement,
         load_min: usize,
         load_max: usize,
     ) -> Option<(NodeId, NodeId)> {
         placement.serving().filter(|node| self.has_load(*node, load_max)).find_map(|from| {
-            let (to, load) = self.least_loaded(index, placement, Some(from))?;
-            let is_valid_target = load.replicas == load_min && load.joins < JOINS_PER_NODE_MAX;
+            let (to, load) = self.least_loaded(shard_index, placement, Some(from))?;
+            let is_valid_target =
+                load.replica_count == load_min && load.joining_count < JOINING_PER_NODE_MAX;
             let source = self.move_source(placement, to, load_max)?;
             is_valid_target.then_some((to, source))
         })
@@ -372,8 +390,8 @@ impl<'a> Planner<'a> {
         fullest.filter(|from| !self.would_depend_on_visitors(placement, to, Some(*from))).last()
     }
 
-    fn has_load(&self, node: NodeId, replicas: usize) -> bool {
-        self.loads.get(&node).is_some_and(|it| it.replicas == replicas)
+    fn has_load(&self, node: NodeId, replica_count: usize) -> bool {
+        self.loads.get(&node).is_some_and(|it| it.replica_count == replica_count)
     }
 
     fn are_up(&self, placement: &Placement) -> bool {

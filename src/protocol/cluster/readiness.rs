@@ -8,9 +8,9 @@
 //! `server::admin::ready` runs these steps in order. They are separate functions because each needs a different lock,
 //! or the answers of other nodes. A function named `..._starting` returns what the start-up still waits for, or `None`.
 //!
-//! 1. [`node`].
-//! 2. Only until the start-up has ended once with a quorum: [`replica_starting`] for each serving replica, and then, if
-//!    [`expects_quorum`], [`cluster_starting`] and [`voters_starting`].
+//! 1. [`of_node`].
+//! 2. Only until the start-up has ended once with a quorum: [`replica_startup_wait`] for each serving replica, and then, if
+//!    [`expects_quorum`], [`cluster_startup_wait`] and [`voters_startup_wait`].
 //! 3. [`replica`] for each serving replica.
 
 use super::overview::Overview;
@@ -36,17 +36,17 @@ pub(crate) enum Readiness {
 /// Checks a node's readiness by its replica of the control shard.
 ///
 /// A new cluster *forms*, that is, assigns its shards to nodes, only when enough nodes have started. A node that waits
-/// only for those (`overview.missing`) is ready, because an orchestrator would otherwise never start them.
-pub(crate) fn node(overview: &Overview, control: &Shard, now: Time) -> Readiness {
+/// only for those (`overview.missing_node_count`) is ready, because an orchestrator would otherwise never start them.
+pub(crate) fn of_node(overview: &Overview, control: &Shard, now: Time) -> Readiness {
     // A node cannot become a voter without a quorum, so that reason counts only if a quorum can be expected.
     let is_relevant = |reason: &Unready| expects_quorum(overview) || *reason != Unready::NotVoting;
     if overview.is_draining(overview.me) {
         Readiness::Unready("is leaving the cluster".to_owned())
-    } else if let Some(reason) = control.unready(now).filter(is_relevant) {
+    } else if let Some(reason) = control.unready_reason(now).filter(is_relevant) {
         Readiness::Unready(reason.to_string())
     } else if overview.is_formed() {
         Readiness::Undecided
-    } else if overview.missing == 0 {
+    } else if overview.missing_node_count == 0 {
         Readiness::Unready("starting: the cluster is forming".to_owned())
     } else {
         Readiness::Ready
@@ -64,17 +64,21 @@ pub(crate) fn expects_quorum(overview: &Overview) -> bool {
 
 /// Returns why a serving replica has not finished its own start-up. Returns `None` if it has, or if it is its shard's
 /// only replica.
-pub(crate) fn replica_starting(overview: &Overview, replica: &Shard, now: Time) -> Option<String> {
+pub(crate) fn replica_startup_wait(
+    overview: &Overview,
+    replica: &Shard,
+    now: Time,
+) -> Option<String> {
     let shard = replica.config().shard;
     overview.table().placement(shard).filter(|it| it.members.len() > 1)?;
-    let reason = replica.unready(now)?.to_string();
+    let reason = replica.unready_reason(now)?.to_string();
     Some(format!("shard {}: {}", shard.0, reason.trim_start_matches("starting: ")))
 }
 
 /// Returns what a starting node still waits for in the control shard: its own vote there, or a change of the placement
 /// table.
-pub(crate) fn cluster_starting(overview: &Overview, control: &Shard) -> Option<String> {
-    // `node` has checked the start-up of the control replica, which includes its vote. But that start-up may have ended
+pub(crate) fn cluster_startup_wait(overview: &Overview, control: &Shard) -> Option<String> {
+    // `of_node` has checked the start-up of the control replica, which includes its vote. But that start-up may have ended
     // before the control shard had a log, so check the vote again.
     if must_wait_for_control_vote(control, overview) {
         return Some("not yet an up-to-date voter of the control shard".to_owned());
@@ -85,20 +89,20 @@ pub(crate) fn cluster_starting(overview: &Overview, control: &Shard) -> Option<S
 /// Names a shard with a replica that does not vote yet, if any. Replicas on other nodes count too: when this node
 /// replaces a lost one, some of the lost replicas may be recreated on other nodes, and the cluster cannot tolerate
 /// another failure until those vote.
-pub(crate) fn voters_starting(overview: &Overview, reports: &Reports) -> Option<String> {
+pub(crate) fn voters_startup_wait(overview: &Overview, reports: &Reports) -> Option<String> {
     let waiting = reports.awaiting_voters(overview);
     waiting.first().map(|shard| format!("a replica of shard {} does not vote yet", shard.0))
 }
 
 /// Whether a serving replica can answer requests now. On `Undecided`, the caller finds out with a linearizable read.
-pub(crate) fn replica(replica: &Shard) -> Readiness {
-    // `is_placed` holds for the data replicas of a partitioned cluster, whose members the placement table decides.
-    let is_placed = replica.launched().is_some_and(|launch| launch.is_placed);
-    let reason = match replica.halted() {
+pub(crate) fn replica(of_replica: &Shard) -> Readiness {
+    // `is_data_shard` holds for the data replicas of a partitioned cluster, whose members the placement table decides.
+    let is_data_shard = of_replica.launch_options().is_some_and(|launch| launch.is_data_shard);
+    let reason = match of_replica.halt_reason() {
         Some(reason) => reason,
-        None if replica.replica_state().is_behind() => "catching up with a peer",
-        None if replica.is_local() => return Readiness::Ready,
-        None if is_placed && replica.is_short_of_voters() => "not all its replicas vote yet",
+        None if of_replica.replica_state().is_behind() => "catching up with a peer",
+        None if of_replica.is_local() => return Readiness::Ready,
+        None if is_data_shard && of_replica.is_short_of_voters() => "not all its replicas vote yet",
         None => return Readiness::Undecided,
     };
     Readiness::Unready(reason.to_owned())
@@ -126,7 +130,7 @@ fn awaited_table_change(overview: &Overview) -> Option<String> {
     }
     let planned_table = overview.planned_table(&overview.up);
     let mut placements_with_nodes_up = planned_table.placements().filter(|(_, placement)| {
-        overview.are_up(placement) && placement.serving().next().is_some()
+        overview.are_replicas_up(placement) && placement.serving().next().is_some()
     });
     placements_with_nodes_up.find_map(|(shard, placement)| {
         let lacks_copies = placement.serving().count() < overview.layout.replicas();

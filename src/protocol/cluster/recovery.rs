@@ -31,7 +31,7 @@ enum Majority {
 pub(crate) struct Survey {
     pub(crate) nodes: BTreeMap<NodeId, BTreeMap<ShardId, ReplicaState>>,
     /// The table's version before the nodes were asked. A placement that has changed since may not match their answers.
-    pub(crate) version: u64,
+    pub(crate) table_version: u64,
 }
 
 /// What happens to a shard.
@@ -55,7 +55,7 @@ pub(crate) struct ShardPlan {
     /// The replicas that serve afterwards. The first coordinates the shard's recovery.
     pub(crate) nodes: Vec<NodeId>,
     /// The highest key count among those replicas.
-    pub(crate) keys: usize,
+    pub(crate) key_count: usize,
 }
 
 /// A shard about which nothing can be decided now.
@@ -68,7 +68,7 @@ impl ReplicaState {
         let majority = match shard.plan_recovery(None) {
             Ok(_) => Majority::Lost,
             Err(RecoveryRefused::HasQuorum) => Majority::Intact,
-            Err(why) => Majority::Unknown(why.to_string()),
+            Err(reason) => Majority::Unknown(reason.to_string()),
         };
         Self { keys: shard.store().keys_shown(wall), majority }
     }
@@ -92,7 +92,8 @@ impl Survey {
         let mut plans = BTreeMap::new();
         for (shard, placement) in table.placements() {
             let plan = self.plan_shard(shard, placement, known_lost.contains(&shard));
-            plans.extend(plan.map_err(|why| Undecided(shard, why))?.map(|plan| (shard, plan)));
+            plans
+                .extend(plan.map_err(|reason| Undecided(shard, reason))?.map(|plan| (shard, plan)));
         }
         Ok(plans)
     }
@@ -120,27 +121,32 @@ impl Survey {
         is_known_lost: bool,
     ) -> Result<Option<ShardPlan>, String> {
         let survivors_with = |has_role: fn(Option<Role>) -> bool| -> Vec<(NodeId, &ReplicaState)> {
-            let all = self.nodes.iter().filter_map(|(node, held)| Some((*node, held.get(&shard)?)));
+            let all = self
+                .nodes
+                .iter()
+                .filter_map(|(node, by_shard)| Some((*node, by_shard.get(&shard)?)));
             all.filter(|(node, _)| has_role(placement.role(*node))).collect()
         };
-        let plan = |action, mut replicas: Vec<(NodeId, &ReplicaState)>| {
+        let make_plan = |action, mut replicas: Vec<(NodeId, &ReplicaState)>| {
             // Put the replicas that know of the lost majority first, so that one of them coordinates.
             replicas.sort_by_key(|(_, replica)| replica.majority != Majority::Lost);
-            let keys = replicas.iter().map(|(_, replica)| replica.keys).max().unwrap_or(0);
+            let key_count = replicas.iter().map(|(_, replica)| replica.keys).max().unwrap_or(0);
             let nodes = replicas.iter().map(|(node, _)| *node).collect();
-            Ok(Some(ShardPlan { action, nodes, keys }))
+            Ok(Some(ShardPlan { action, nodes, key_count }))
         };
         let serving = survivors_with(|role| role == Some(Role::Serving));
         let any_reports =
             |majority| serving.iter().any(|(_, replica)| replica.majority == majority);
         match serving.first().map(|(_, replica)| &replica.majority) {
-            Some(_) if is_known_lost => return plan(Action::Recover, serving),
+            Some(_) if is_known_lost => return make_plan(Action::Recover, serving),
             Some(_) if any_reports(Majority::Intact) => return Ok(None),
-            Some(Majority::Unknown(why)) if !any_reports(Majority::Lost) => return Err(why.clone()),
-            Some(_) => return plan(Action::Recover, serving),
+            Some(Majority::Unknown(reason)) if !any_reports(Majority::Lost) => {
+                return Err(reason.clone());
+            }
+            Some(_) => return make_plan(Action::Recover, serving),
             // The shard is new. It has never taken requests, so it has no data. The planner gives it new replicas.
             None if !placement.is_open => return Ok(None),
-            None if placement.changed_in > self.version => {
+            None if placement.changed_in > self.table_version => {
                 return Err("its replicas are moving; try again shortly".to_owned());
             }
             None => {}
@@ -157,7 +163,7 @@ impl Survey {
         ];
         let found = choices.into_iter().find(|(_, replicas)| !replicas.is_empty());
         let (action, replicas) = found.unwrap_or((Action::Reset, Vec::new()));
-        plan(action, replicas)
+        make_plan(action, replicas)
     }
 }
 
@@ -207,7 +213,7 @@ mod tests {
         let (survey, table) = cluster(&[(Some(Role::Serving), Majority::Unknown("busy".into()))]);
         assert_eq!(survey.plan(&table, &BTreeSet::new()), Err(Undecided(SHARD, "busy".into())));
         let (survey, mut table) = cluster(&[]);
-        table.shards[0].changed_in = survey.version + 1;
+        table.shards[0].changed_in = survey.table_version + 1;
         assert!(survey.plan(&table, &BTreeSet::new()).is_err());
     }
 }

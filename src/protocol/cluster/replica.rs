@@ -38,11 +38,11 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) now: Time,
     pub(crate) wall: WallTime,
     /// Why the node cannot store writes now.
-    pub(crate) unwritable: Option<&'a str>,
-    /// Whether `unwritable` is set because the node is shutting down.
+    pub(crate) unwritable_reason: Option<&'a str>,
+    /// Whether `unwritable_reason` is set because the node is shutting down.
     pub(crate) is_stopping: bool,
     /// Why the node refuses writes that add data, while it still accepts others, such as deletes.
-    pub(crate) shortage: Option<&'a str>,
+    pub(crate) shortage_reason: Option<&'a str>,
 }
 
 /// An input to a replica's agent.
@@ -68,13 +68,13 @@ pub(crate) struct ReplicaAgent {
     /// All of the node's links, with their round trips. Only the links to `members` become peers of the shard.
     links: BTreeMap<NodeId, Duration>,
     /// The other nodes that this replica replicates with; see `wanted_peers`.
-    members: BTreeSet<NodeId>,
+    peers: BTreeSet<NodeId>,
     /// Executes the requests that are routed to this replica.
-    service: BatchExecutor,
+    executor: BatchExecutor,
     /// Does this replica's part in moves and mode switches.
     mover: Mover,
     /// The version of the table at the first `reconcile`, which compares it with the placement's `emptied_in`.
-    created_in: Option<u64>,
+    created_in_version: Option<u64>,
     /// The messages that `finish` will return.
     outbox: Vec<Outgoing>,
 }
@@ -113,27 +113,27 @@ impl ReplicaContext<'_> {
 impl ReplicaAgent {
     /// An agent for a node with these `links`. `seed` is random.
     pub(crate) fn new(layout: Layout, links: BTreeMap<NodeId, Duration>, seed: u64) -> Self {
-        let (service, mover) = (BatchExecutor::new(layout, seed), Mover::new(seed));
+        let (executor, mover) = (BatchExecutor::new(layout, seed), Mover::new(seed));
         Self {
             links,
-            members: BTreeSet::new(),
-            service,
+            peers: BTreeSet::new(),
+            executor,
             mover,
-            created_in: None,
+            created_in_version: None,
             outbox: Vec::new(),
         }
     }
 
     /// Whether the table lets this replica take requests.
     pub(crate) fn is_serving(&self) -> bool {
-        self.service.is_serving
+        self.executor.is_serving
     }
 
     /// Whether the node's clients may use the shard directly, instead of sending a batch of requests through the
     /// shard's route. That [route](super::route::Route::is_local) must allow it too.
     #[inline]
     pub(crate) fn serves_directly(&self, shard: &Shard) -> bool {
-        shard.is_local() && self.service.decline_reason(shard, shard.config().node, None).is_none()
+        shard.is_local() && self.executor.decline_reason(shard, shard.config().node, None).is_none()
     }
 
     /// Handles a link change or a routed message. A linked node that is not a peer of this replica can still route
@@ -142,21 +142,21 @@ impl ReplicaAgent {
         match event {
             Event::LinkUp(peer, round_trip) => {
                 self.links.insert(peer, round_trip);
-                if self.members.contains(&peer) {
+                if self.peers.contains(&peer) {
                     cx.handle_input(Input::PeerUp(peer, round_trip));
                 } else {
                     cx.shard.on_router_link(cx.now, peer, true, cx.output);
                 }
             }
             Event::LinkDown(peer) => {
-                if self.links.remove(&peer).is_some() && self.members.contains(&peer) {
+                if self.links.remove(&peer).is_some() && self.peers.contains(&peer) {
                     cx.handle_input(Input::PeerDown(peer));
                 } else {
                     cx.shard.on_router_link(cx.now, peer, false, cx.output);
                 }
             }
             Event::Message(from, Message::Batch(batch)) => {
-                self.service.receive(cx, from, batch, &mut self.outbox)
+                self.executor.receive(cx, from, batch, &mut self.outbox)
             }
             Event::Message(from, Message::Check { id, epoch, vector }) => {
                 if confirm::can_confirm(cx.shard, epoch, &vector) {
@@ -180,11 +180,11 @@ impl ReplicaAgent {
         draft: &mut Draft,
     ) -> ReplicaDisposition {
         let me = cx.shard.config().node;
-        cx.shard.raise_level(draft.level);
+        cx.shard.raise_wire_level(draft.level);
         // Tell the shard how many voters it needs before it serves clients. One voter may be missing: with 2 of 3
-        // voters, a majority is still 2, so each write gets as many copies as before. `voter_candidates` lowers the
+        // voters, a majority is still 2, so each write gets as many copies as before. `voters_needed_max` lowers the
         // number further if too few nodes are up.
-        let voters_needed = cx.shard.config().voters.saturating_sub(1).min(draft.voter_candidates);
+        let voters_needed = cx.shard.config().voters.saturating_sub(1).min(draft.voters_needed_max);
         cx.shard.run_strong(cx.now, StrongInput::RequireVoters(voters_needed), cx.output);
         let placement = draft.table.placement(cx.shard.config().shard);
         draft.own_replica = placement
@@ -192,8 +192,8 @@ impl ReplicaAgent {
             .filter(|_| !self.mover.is_done());
         let Some(placement) = placement else { return ReplicaDisposition::Keep };
         let (role, is_in_memory) = (placement.role(me), !cx.shard.state().has_journal());
-        let created_in = *self.created_in.get_or_insert(draft.table.version);
-        let was_emptied_since_creation = placement.emptied_in > Some(created_in);
+        let created_in_version = *self.created_in_version.get_or_insert(draft.table.version);
+        let was_emptied_since_creation = placement.emptied_in > Some(created_in_version);
         let has_had_log = cx.shard.state().epoch() > Epoch(0);
         // The table has restarted the shard without data since this replica was created. That happens when the nodes of
         // all serving replicas ran in memory and were retired, so that their data counted as lost. This node was
@@ -220,8 +220,8 @@ impl ReplicaAgent {
             // has returned. The replica may have writes that no other one has, so list it as leaving, which makes it
             // hand them over.
             None if placement.is_open => draft.placement(cx.shard).set_role(me, Role::Leaving),
-            Some(Role::Leaving) if self.service.is_idle() => {
-                self.mover.leave(cx, placement, &mut self.outbox)
+            Some(Role::Leaving) if self.executor.is_idle() => {
+                self.mover.advance_hand_over(cx, placement, &mut self.outbox)
             }
             None | Some(Role::Leaving) => {}
             // The shard went through a quorum-loss recovery without this replica. A joining replica has only copied
@@ -236,7 +236,7 @@ impl ReplicaAgent {
                 return ReplicaDisposition::Delete;
             }
             Some(Role::Serving | Role::Joining { .. }) => {
-                self.mover.cancel_leave(cx);
+                self.mover.cancel_hand_over(cx);
                 if driver == Some(me) {
                     self.mover.drive(cx, draft, &mut self.outbox);
                 }
@@ -246,7 +246,7 @@ impl ReplicaAgent {
     }
 
     /// Applies the placement: sets whether this replica serves, its peers, the members that must not vote
-    /// (`abstaining`), and the order in which the replicas should be primary.
+    /// (`abstaining_nodes`), and the order in which the replicas should be primary.
     fn follow_placement(
         &mut self,
         cx: &mut ReplicaContext<'_>,
@@ -254,38 +254,39 @@ impl ReplicaAgent {
         role: Option<Role>,
         driver: Option<NodeId>,
     ) {
-        self.service.is_serving = placement.is_open && role == Some(Role::Serving);
+        self.executor.is_serving = placement.is_open && role == Some(Role::Serving);
         // If the table has dropped this replica, keep its peers until the outcomes of its accepted requests have
         // arrived.
-        if role.is_some() || self.service.is_idle() {
+        if role.is_some() || self.executor.is_idle() {
             self.set_peers(cx, wanted_peers(cx.shard, placement, driver));
         }
-        let abstaining = mover::abstaining(placement, cx.shard.config().voters);
+        let abstaining = mover::abstaining_nodes(placement, cx.shard.config().voters);
         cx.shard.set_abstaining(cx.now, abstaining, cx.output);
-        let preference = Vec::from_iter(placement.serving().filter(|_| placement.is_at_rest()));
-        cx.shard.run_strong(cx.now, StrongInput::Prefer(&preference), cx.output);
+        let primary_preference =
+            Vec::from_iter(placement.serving().filter(|_| placement.is_at_rest()));
+        cx.shard.run_strong(cx.now, StrongInput::PreferPrimaries(&primary_preference), cx.output);
     }
 
     /// Completes the shard's output, in place of [`Shard::finish`], and returns the messages to send.
     pub(crate) fn finish(&mut self, cx: &mut ReplicaContext<'_>) -> Vec<Outgoing> {
-        self.service.resume(cx, &mut self.outbox);
+        self.executor.retry_waiting_batches(cx, &mut self.outbox);
         cx.shard.finish(cx.now, cx.output);
-        self.service.collect(cx.shard, &mut self.outbox);
+        self.executor.collect_outcomes(cx.shard, &mut self.outbox);
         std::mem::take(&mut self.outbox)
     }
 
-    /// Makes `members` the shard's peers: reports linked new members to the shard as up, and former ones as down.
-    fn set_peers(&mut self, cx: &mut ReplicaContext<'_>, members: BTreeSet<NodeId>) {
-        for peer in members.symmetric_difference(&self.members) {
+    /// Makes `peers` the shard's peers: reports linked new members to the shard as up, and former ones as down.
+    fn set_peers(&mut self, cx: &mut ReplicaContext<'_>, peers: BTreeSet<NodeId>) {
+        for peer in peers.symmetric_difference(&self.peers) {
             match self.links.get(peer) {
-                Some(round_trip) if members.contains(peer) => {
+                Some(round_trip) if peers.contains(peer) => {
                     cx.handle_input(Input::PeerUp(*peer, *round_trip))
                 }
                 Some(_) => cx.handle_input(Input::PeerDown(*peer)),
                 None => {}
             }
         }
-        self.members = members;
+        self.peers = peers;
     }
 }
 
@@ -310,8 +311,8 @@ fn take_own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<Ow
     let is_epoch_uncertain = is_returning
         || shard.service() == ServiceState::Wait(Wait::UnknownMode)
         || shard.hard_state().has_late_writes;
-    let has_writes = shard.store().has_data() && !shard.is_superseded();
-    has_writes.then(|| OwnReplica {
+    let has_usable_writes = shard.store().has_data() && !shard.is_superseded();
+    has_usable_writes.then(|| OwnReplica {
         epoch: (!is_epoch_uncertain).then(|| shard.state().epoch()),
         resumed_late_dots: shard.take_resumed_late_dots(),
     })
@@ -322,7 +323,7 @@ fn wanted_peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) ->
     let me = shard.config().node;
     // A replica may not vouch for its data if part of its journal is lost, or while it resyncs. Both count as damaged
     // here.
-    let is_damaged = !shard.state().may(Duty::Vouch);
+    let cannot_vouch = !shard.state().may(Duty::Vouch);
     // A delta is arriving (`progress`), or one has arrived completely (`deltas_filled`).
     let has_copy_begun = shard.progress().is_some() || shard.counters().deltas_filled > 0;
     let others = placement.members.iter().filter(|(node, _)| *node != me);
@@ -332,13 +333,13 @@ fn wanted_peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) ->
         // and send its first chunk. So it replicates only with the driver until the copy has begun. A voter is exempt,
         // because it must reach a majority.
         Some(Role::Joining { .. })
-            if !has_copy_begun && !shard.votes(me) && !is_damaged && driver.is_some() =>
+            if !has_copy_begun && !shard.is_voter(me) && !cannot_vouch && driver.is_some() =>
         {
             driver.into_iter().collect()
         }
         // A damaged replica resyncs from one of its peers. That should not be a joining replica, which may still be
         // empty. So leave out the joining replicas while another replica serves.
-        Some(_) if is_damaged && placement.serving().any(|node| node != me) => others
+        Some(_) if cannot_vouch && placement.serving().any(|node| node != me) => others
             .filter(|(_, role)| !matches!(role, Role::Joining { .. }))
             .map(|(node, _)| *node)
             .collect(),

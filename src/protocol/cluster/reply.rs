@@ -42,10 +42,12 @@ impl Reply {
     /// Converts an outcome to the most specific reply that nodes at wire `level` can decode.
     pub(crate) fn new(outcome: Outcome, level: u8) -> Self {
         match outcome.answer {
-            Err(Failure::Waited(refusal, wait)) if level >= LEVEL_24 => Self::Waited(refusal, wait),
+            Err(Failure::WaitTimedOut(refusal, wait)) if level >= LEVEL_24 => {
+                Self::Waited(refusal, wait)
+            }
             Err(Failure::TicketExpired) if level >= LEVEL_25 => Self::TicketExpired,
-            Err(Failure::TicketUnused | Failure::TicketExpired) => Self::TicketUnused,
-            Err(Failure::Void(term)) => Self::Void(term),
+            Err(Failure::TicketNotApplied | Failure::TicketExpired) => Self::TicketUnused,
+            Err(Failure::TermEnded(term)) => Self::Void(term),
             _ => match outcome.into() {
                 Relayed::Executed { answer, written } => Self::Executed { answer, written },
                 Relayed::Refused(why) => Self::Refused(why),
@@ -75,7 +77,9 @@ impl Reply {
                 Relayed::Executed { answer, written }.into_outcome(shard)
             }
             Self::Refused(why) => Outcome::failed(why),
-            Self::Waited(why, wait) => Outcome::failed(Failure::ShardWaited(why, wait, shard)),
+            Self::Waited(why, wait) => {
+                Outcome::failed(Failure::ShardWaitTimedOut(why, wait, shard))
+            }
             Self::TicketUnused | Self::TicketExpired | Self::Void(_) => {
                 Outcome::failed(Refusal::Busy)
             }
@@ -91,14 +95,14 @@ mod tests {
     #[test]
     fn replies_keep_the_old_encoding_until_level_24_adds_the_wait_reason() {
         let (refusal, wait, shard) = (Refusal::Switching, Wait::LateWrites, ShardId(3));
-        let waited = Outcome::failed(Failure::Waited(refusal, wait));
+        let waited = Outcome::failed(Failure::WaitTimedOut(refusal, wait));
         for outcome in [waited.clone(), Outcome::answered(Answer::Integer(7))] {
             let released = msgpack::encode(&Relayed::from(outcome.clone()));
             assert_eq!(msgpack::encode(&Reply::new(outcome, 23)), released);
         }
         assert_eq!(
             Reply::new(waited, 24).into_outcome(shard).answer,
-            Err(Failure::ShardWaited(refusal, wait, shard))
+            Err(Failure::ShardWaitTimedOut(refusal, wait, shard))
         );
     }
 }

@@ -95,7 +95,8 @@ impl ReplicaReport {
             mode: strong.mode,
             is_primary: strong.mode == Mode::Strong && shard.is_primary(),
             has_quorum: strong.voters.is_empty() || shard.has_working_majority(),
-            owes_vote: shard.unready(now) == Some(Unready::NotVoting) || shard.is_short_of_voters(),
+            owes_vote: shard.unready_reason(now) == Some(Unready::NotVoting)
+                || shard.is_short_of_voters(),
             peers: shard.peers().collect(),
             is_loading: !shard.replica_state().is_current(),
         }
@@ -106,7 +107,7 @@ impl Reports {
     /// Returns the shards whose nodes are all up, but whose voter set is not complete yet (`ReplicaReport::owes_vote`).
     pub(crate) fn awaiting_voters(&self, overview: &Overview) -> Vec<ShardId> {
         overview.shards_where(|shard, placement| {
-            overview.are_up(placement)
+            overview.are_replicas_up(placement)
                 && self.serving(shard, placement).iter().any(|(_, it)| it.owes_vote)
         })
     }

@@ -88,14 +88,14 @@ pub(crate) struct Calls<T> {
     bytes: usize,
     /// The client whose calls were added last: its id, the index of its first call, and whether any of its calls
     /// writes.
-    last_client: Option<(u64, usize, bool)>,
+    last_run: Option<(u64, usize, bool)>,
 }
 
 /// The output of a [`Route`]: messages to send, and outcomes to deliver.
 #[derive(Debug)]
-pub(crate) struct Routed<T> {
-    pub(crate) send: Vec<Outgoing>,
-    pub(crate) replies: Vec<(T, Outcome)>,
+pub(crate) struct RouteOutput<T> {
+    pub(crate) messages: Vec<Outgoing>,
+    pub(crate) outcomes: Vec<(T, Outcome)>,
 }
 
 /// The state of the node's own replica that routing depends on, if that replica has data.
@@ -124,7 +124,7 @@ pub(crate) struct Route<T> {
     own_replica: Option<OwnReplica>,
     /// The reachable serving replicas, the preferred one first, and when that list last changed.
     replicas: Vec<NodeId>,
-    replicas_since: Time,
+    replicas_changed_at: Time,
     /// The replicas whose round trip is clearly longer than the shortest. Other replicas are preferred to them.
     far_replicas: Vec<NodeId>,
     /// The replicas that get no requests for a while, because they have declined or refused a batch or were silent.
@@ -137,12 +137,12 @@ pub(crate) struct Route<T> {
     recent_writes: Vec<RecentWrite>,
     /// The unfinished batches by id, and their total size. A batch gets a new id whenever it is sent again, except as a
     /// hedge.
-    pending: BTreeMap<u64, Pending<T>>,
+    pending_batches: BTreeMap<u64, PendingBatch<T>>,
     pending_bytes: usize,
-    next_id: u64,
+    last_batch_id: u64,
     /// The node's incarnation number, for this route's tickets. `None` below wire level 24, which has no tickets.
     incarnation: Option<u64>,
-    tickets: Issuer,
+    ticket_issuer: Issuer,
     /// This node's term in the shard; `None` below wire level 28, which has no terms.
     term: Option<Term>,
     /// The cluster's wire level.
@@ -159,22 +159,22 @@ struct RecentWrite {
     dot: Dot,
     epoch: Epoch,
     holder: NodeId,
-    at: Time,
+    recorded_at: Time,
 }
 
 /// A batch that is looking for a replica or waiting for replies.
 #[derive(Debug)]
-struct Pending<T> {
+struct PendingBatch<T> {
     calls: Arc<Vec<Call>>,
     requesters: Vec<Option<T>>,
-    unanswered: usize,
+    unanswered_count: usize,
     bytes: usize,
     /// When the calls reached this node.
     received_at: Time,
     /// When the batch was last sent. Once the batch is in doubt, retries no longer update this.
     maybe_executed_since: Time,
     /// When the batch began to look for a replica.
-    search_began: Time,
+    search_began_at: Time,
     /// The replica that has the batch, and when it was sent there. `None` while no replica is usable.
     target: Option<(NodeId, Time)>,
     /// The recent writes that the target must have before it executes the batch.
@@ -187,15 +187,15 @@ struct Pending<T> {
     is_in_doubt: bool,
     /// How many calls came back unexecuted because of an outdated ticket or term. They are sent again once all other
     /// calls are answered.
-    returned: usize,
+    returned_count: usize,
     /// The term that every attempt of the batch carries.
     term: Option<Term>,
     /// The indexes of the calls that the log has skipped because their term had ended.
-    voided: BTreeSet<u32>,
+    voided_calls: BTreeSet<u32>,
     hedge: Hedge,
     /// For each run of reads that is answered in several messages, by the index of its first call: the replica that
     /// answered first, and the highest index that this replica has answered. See `enforce_read_order`.
-    read_progress: BTreeMap<u32, (NodeId, u32)>,
+    read_progress_by_run: BTreeMap<u32, (NodeId, u32)>,
     /// The replicas that have refused the whole batch for lack of a quorum or of space, or cannot tell its outcome.
     refused_by: Vec<NodeId>,
     /// Whether a replica has declined the batch as `Loading` or `Behind`, so that the batch may be waiting for data to
@@ -207,13 +207,13 @@ struct Pending<T> {
 
 impl<T> Default for Calls<T> {
     fn default() -> Self {
-        Self { calls: Vec::new(), requesters: Vec::new(), bytes: 0, last_client: None }
+        Self { calls: Vec::new(), requesters: Vec::new(), bytes: 0, last_run: None }
     }
 }
 
-impl<T> Default for Routed<T> {
+impl<T> Default for RouteOutput<T> {
     fn default() -> Self {
-        Self { send: Vec::new(), replies: Vec::new() }
+        Self { messages: Vec::new(), outcomes: Vec::new() }
     }
 }
 
@@ -221,30 +221,30 @@ impl<T> Calls<T> {
     /// Whether `call` should begin a new batch, so that no client waits behind another's large requests. One client's
     /// calls are never split.
     pub(crate) fn is_full_for(&self, client: u64, call: &Call) -> bool {
-        self.bytes + call.bytes() > LARGE_BYTES / 2
-            && self.last_client.is_some_and(|(last, ..)| last != client)
+        self.bytes + call.estimated_bytes() > LARGE_BYTES / 2
+            && self.last_run.is_some_and(|(last, ..)| last != client)
     }
 
     /// Adds a call. The calls of one client must be added consecutively. If they include a write, that client's reads
     /// become `OrderedRead`s, which keep their place among the writes.
     #[inline]
     pub(crate) fn push(&mut self, client: u64, mut call: Call, requester: T) {
-        let current = self.last_client.filter(|(last, ..)| *last == client);
-        let (_, first, had_write) = current.unwrap_or((client, self.calls.len(), false));
+        let current_run = self.last_run.filter(|(last, ..)| *last == client);
+        let (_, run_start, had_write) = current_run.unwrap_or((client, self.calls.len(), false));
         let is_write = call.kind == CallKind::Write;
         if is_write && !had_write {
-            self.calls[first..].iter_mut().for_each(|read| read.kind = CallKind::OrderedRead);
+            self.calls[run_start..].iter_mut().for_each(|read| read.kind = CallKind::OrderedRead);
         } else if had_write && !is_write {
             call.kind = CallKind::OrderedRead;
         }
-        self.last_client = Some((client, first, had_write || is_write));
-        self.bytes += call.bytes();
-        self.calls.push(Call { run: first as u32, ..call });
+        self.last_run = Some((client, run_start, had_write || is_write));
+        self.bytes += call.estimated_bytes();
+        self.calls.push(Call { run: run_start as u32, ..call });
         self.requesters.push(Some(requester));
     }
 }
 
-impl<T> Pending<T> {
+impl<T> PendingBatch<T> {
     /// Processes the reply to call `index`. If that finishes the call, returns its requester and the reply for the
     /// client. Returns `None` if the call was already answered, will be sent again, or still waits for the other
     /// replica of a hedged batch.
@@ -256,34 +256,34 @@ impl<T> Pending<T> {
             if self.is_in_doubt && reply != Reply::TicketExpired {
                 reply = Reply::Refused(Refusal::Unknown);
             } else if matches!(reply, Reply::TicketUnused | Reply::TicketExpired) {
-                self.returned += 1;
+                self.returned_count += 1;
                 return None;
             }
         }
         let requester = self.requesters.get_mut(index as usize)?.take()?;
-        self.unanswered -= 1;
+        self.unanswered_count -= 1;
         Some((requester, reply))
     }
 
     fn new(now: Time, Calls { calls, requesters, bytes, .. }: Calls<T>) -> Self {
         Self {
-            unanswered: calls.len(),
+            unanswered_count: calls.len(),
             first_ticket: first_ticket(&calls),
             calls: Arc::new(calls),
             requesters,
             bytes,
             received_at: now,
             maybe_executed_since: now,
-            search_began: now,
+            search_began_at: now,
             target: None,
             required_dots: Vec::new(),
             was_forwarded: false,
             is_in_doubt: false,
-            returned: 0,
+            returned_count: 0,
             term: None,
-            voided: BTreeSet::new(),
+            voided_calls: BTreeSet::new(),
             hedge: Hedge::default(),
-            read_progress: BTreeMap::new(),
+            read_progress_by_run: BTreeMap::new(),
             refused_by: Vec::new(),
             awaits_catch_up: false,
             progress_at: None,
@@ -296,11 +296,12 @@ impl<T> Pending<T> {
     fn enforce_read_order(&mut self, from: NodeId, index: u32, reply: Reply) -> Reply {
         let call = self.calls.get(index as usize).filter(|it| it.kind == CallKind::Read);
         let Some(call) = call.filter(|_| reply.is_executed()) else { return reply };
-        let (first_replica, last) = self.read_progress.entry(call.run).or_insert((from, index));
+        let (first_replica, last_answered) =
+            self.read_progress_by_run.entry(call.run).or_insert((from, index));
         if *first_replica != from {
             return Reply::Refused(Refusal::NoQuorum);
         }
-        *last = index.max(*last);
+        *last_answered = index.max(*last_answered);
         reply
     }
 }
@@ -317,23 +318,23 @@ impl<T> Route<T> {
             is_switching: false,
             own_replica: None,
             replicas: Vec::new(),
-            replicas_since: Time::START,
+            replicas_changed_at: Time::START,
             paused_until: BTreeMap::new(),
             unwritable_at: BTreeMap::new(),
             far_replicas: Vec::new(),
             pinned_replica: None,
             recent_writes: Vec::new(),
-            pending: BTreeMap::new(),
+            pending_batches: BTreeMap::new(),
             pending_bytes: 0,
             incarnation: None,
-            tickets: Issuer::default(),
+            ticket_issuer: Issuer::default(),
             term: None,
             level: 0,
             hedge_delay: HedgeDelay::default(),
             transfers: ShardTransfers::new(transfers, shard),
             hedges_soon: false,
             // The shift gives each `first_id` its own range of ids, and leaves room to count up.
-            next_id: u64::from(first_id) << 31,
+            last_batch_id: u64::from(first_id) << 31,
         }
     }
 
@@ -343,14 +344,14 @@ impl<T> Route<T> {
     }
 
     /// Whether requests go to the node's own replica, and that replica has all of the node's recent writes. Callers may
-    /// then bypass the route, but must report each write to [`Self::wrote_directly`] before they acknowledge it.
+    /// then bypass the route, but must report each write to [`Self::record_direct_write`] before they acknowledge it.
     pub(crate) fn is_local(&self, now: Time) -> bool {
         self.target(now) == Some(self.me)
             && self.recent_writes.iter().all(|it| it.holder == self.me)
     }
 
     /// Records a write that bypassed the route, so that another replica waits for it after a move.
-    pub(crate) fn wrote_directly(&mut self, now: Time, (stamp, dot): (Stamp, Dot)) {
+    pub(crate) fn record_direct_write(&mut self, now: Time, (stamp, dot): (Stamp, Dot)) {
         self.record_write(now, self.me, stamp.epoch, dot);
     }
 
@@ -380,8 +381,8 @@ impl<T> Route<T> {
     }
 
     /// Whether a batch is waiting for a replica or is about to be hedged, so that [`Self::tick`] should be called soon.
-    pub(crate) fn is_searching(&self) -> bool {
-        self.hedges_soon || self.pending.values().any(|pending| pending.target.is_none())
+    pub(crate) fn needs_early_tick(&self) -> bool {
+        self.hedges_soon || self.pending_batches.values().any(|pending| pending.target.is_none())
     }
 
     /// Updates the route after a change of the placement or of the links.
@@ -390,7 +391,7 @@ impl<T> Route<T> {
         now: Time,
         placement: Option<&Placement>,
         is_linked: impl Fn(NodeId) -> bool,
-        out: &mut Routed<T>,
+        out: &mut RouteOutput<T>,
     ) {
         let (me, placement) = (self.me, placement.filter(|placement| placement.is_open));
         self.epoch = placement.map_or(self.epoch, |it| it.epoch);
@@ -404,7 +405,7 @@ impl<T> Route<T> {
         // The node's own replica goes first.
         replicas.sort_by_key(|node| *node != me);
         if replicas != self.replicas || placement.is_some() != self.is_open {
-            (self.replicas, self.replicas_since, self.is_open) =
+            (self.replicas, self.replicas_changed_at, self.is_open) =
                 (replicas, now, placement.is_some());
             self.pinned_replica = None;
             self.paused_until.clear();
@@ -421,29 +422,33 @@ impl<T> Route<T> {
     }
 
     /// Sends new calls as one batch, or refuses them if too many bytes are in flight.
-    pub(crate) fn submit(&mut self, now: Time, calls: Calls<T>, out: &mut Routed<T>) {
+    pub(crate) fn submit(&mut self, now: Time, calls: Calls<T>, out: &mut RouteOutput<T>) {
         if self.pending_bytes > PENDING_BYTES_MAX {
             let refused = calls
                 .requesters
                 .into_iter()
                 .flatten()
                 .map(|it| (it, Outcome::failed(Refusal::Busy)));
-            return out.replies.extend(refused);
+            return out.outcomes.extend(refused);
         }
-        self.add_pending(now, Pending { term: self.term, ..Pending::new(now, calls) }, out);
+        self.add_pending(
+            now,
+            PendingBatch { term: self.term, ..PendingBatch::new(now, calls) },
+            out,
+        );
     }
 
     /// From now on, gives tickets to strong writes that go to other nodes, so that they can be retried if their replica
     /// is lost. `level` is the cluster's wire level; from level 28, batches also carry a term.
-    pub(crate) fn use_tickets(&mut self, incarnation: u64, level: u8) {
+    pub(crate) fn enable_tickets(&mut self, incarnation: u64, level: u8) {
         self.term = self.term.or((level >= LEVEL_28).then(Term::default));
         (self.incarnation, self.level) = (Some(incarnation), level);
     }
 
     /// Counts a batch as in flight, and sends it.
-    fn add_pending(&mut self, now: Time, pending: Pending<T>, out: &mut Routed<T>) {
+    fn add_pending(&mut self, now: Time, pending: PendingBatch<T>, out: &mut RouteOutput<T>) {
         self.pending_bytes += pending.bytes;
-        self.send(now, pending, out);
+        self.send_batch(now, pending, out);
     }
 
     /// Gives a ticket to each call but the independent reads, if the shard is in strong mode and has another replica at
@@ -451,16 +456,16 @@ impl<T> Route<T> {
     ///
     /// This happens when the batch is first sent to another node, and not when it is submitted. A ticket is valid in
     /// only one epoch, and at submission this node's placement table may still have shown an older one.
-    fn issue_tickets(&mut self, pending: &mut Pending<T>) {
-        let is_useful = self.epoch.is_strong() && self.replicas.len() > 1;
-        let Some(incarnation) = self.incarnation.filter(|_| is_useful) else { return };
+    fn issue_tickets(&mut self, pending: &mut PendingBatch<T>) {
+        let can_retry_elsewhere = self.epoch.is_strong() && self.replicas.len() > 1;
+        let Some(incarnation) = self.incarnation.filter(|_| can_retry_elsewhere) else { return };
         let mut unanswered_tickets =
-            Vec::from_iter(self.pending.values().filter_map(|it| it.first_ticket));
+            Vec::from_iter(self.pending_batches.values().filter_map(|it| it.first_ticket));
         unanswered_tickets.sort_unstable_by_key(|it| it.number);
         // The node's own replica numbers its tickets separately, under `Ticket::sender_of`. The route needs a different
         // sender id, and uses the bitwise NOT of that one.
         let sender = (self.epoch, !Ticket::sender_of(self.me), incarnation);
-        let mut next_ticket = self.tickets.issue(
+        let mut next_ticket = self.ticket_issuer.issue(
             sender,
             pending.bytes > LARGE_BYTES,
             &mut unanswered_tickets.into_iter(),
@@ -478,21 +483,22 @@ impl<T> Route<T> {
         &mut self,
         now: Time,
         from: NodeId,
-        batch: u64,
+        batch_id: u64,
         replies: Vec<(u32, Reply)>,
-        out: &mut Routed<T>,
+        out: &mut RouteOutput<T>,
     ) {
-        let Some(mut pending) = self.take_pending(from, batch) else { return };
+        let Some(mut pending) = self.take_pending(from, batch_id) else { return };
         let answers_whole_batch = replies.len() == pending.calls.len()
-            && (pending.unanswered, pending.returned) == (replies.len(), 0);
-        let all_are = |refusal| replies.iter().all(|(_, it)| *it == Reply::Refused(refusal));
+            && (pending.unanswered_count, pending.returned_count) == (replies.len(), 0);
+        let are_all_refused_as =
+            |refusal| replies.iter().all(|(_, it)| *it == Reply::Refused(refusal));
         // Whether the writes' outcome is still unknown after these replies, and every call is safe to repeat elsewhere.
-        let stays_in_doubt = (pending.is_in_doubt || all_are(Refusal::Unknown))
+        let stays_in_doubt = (pending.is_in_doubt || are_all_refused_as(Refusal::Unknown))
             && replies.iter().all(|(_, it)| {
                 !it.is_executed() && !matches!(it, Reply::TicketExpired | Reply::Void(_))
             })
             && pending.calls.iter().all(is_repeatable);
-        if answers_whole_batch && (all_are(Refusal::NoQuorum) || stays_in_doubt) {
+        if answers_whole_batch && (are_all_refused_as(Refusal::NoQuorum) || stays_in_doubt) {
             // Another replica may do better: it may have a quorum or a vote, or still have the outcome that this one
             // has lost in a restart.
             pending.is_in_doubt |= stays_in_doubt;
@@ -500,8 +506,8 @@ impl<T> Route<T> {
             let has_untried = self.replicas.iter().any(|it| !pending.refused_by.contains(it));
             if has_untried && self.search_failure(now, &pending).is_none() {
                 self.paused_until.insert(from, now + DECLINE_PAUSE);
-                if let Some(pending) = self.end_attempt(now, from, batch, pending, out) {
-                    self.send(now, pending, out);
+                if let Some(pending) = self.end_attempt(now, from, batch_id, pending, out) {
+                    self.send_batch(now, pending, out);
                 }
                 return;
             }
@@ -513,17 +519,17 @@ impl<T> Route<T> {
             write.holder = from;
         }
         self.record_reply(now, from, &pending, &replies);
-        out.replies.reserve(replies.len());
+        out.outcomes.reserve(replies.len());
         // If the only replica that has the batch answers all of it in this message, its reads cannot be out of order.
-        let is_sole_reply = answers_whole_batch && pending.hedge.second.is_none();
+        let is_sole_reply = answers_whole_batch && pending.hedge.second_replica.is_none();
         for (index, reply) in replies {
             if let Reply::Void(term) = reply
                 && pending.requesters.get(index as usize).is_some_and(Option::is_some)
             {
                 self.term = self.term.max(Some(term));
-                pending.returned += usize::from(pending.voided.insert(index));
+                pending.returned_count += usize::from(pending.voided_calls.insert(index));
             }
-            if pending.voided.contains(&index) {
+            if pending.voided_calls.contains(&index) {
                 continue;
             }
             let reply =
@@ -532,13 +538,15 @@ impl<T> Route<T> {
                 if reply == Reply::Refused(Refusal::Unknown) {
                     self.end_term(pending.term);
                 }
-                out.replies.push((requester, self.record_outcome(now, from, reply)));
+                out.outcomes.push((requester, self.record_outcome(now, from, reply)));
             }
         }
-        match pending.unanswered {
+        match pending.unanswered_count {
             0 => self.pending_bytes -= pending.bytes,
-            unanswered if unanswered == pending.returned => self.repeat_returned(now, pending, out),
-            _ => drop(self.pending.insert(batch, pending)),
+            unanswered if unanswered == pending.returned_count => {
+                self.resend_returned(now, pending, out)
+            }
+            _ => drop(self.pending_batches.insert(batch_id, pending)),
         }
     }
 
@@ -552,14 +560,19 @@ impl<T> Route<T> {
     }
 
     /// Resends the returned calls without their old tickets. All other calls of the batch must have been answered.
-    fn repeat_returned(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
+    fn resend_returned(
+        &mut self,
+        now: Time,
+        mut pending: PendingBatch<T>,
+        out: &mut RouteOutput<T>,
+    ) {
         Arc::make_mut(&mut pending.calls).iter_mut().for_each(|call| call.ticket = None);
-        if !pending.voided.is_empty() {
+        if !pending.voided_calls.is_empty() {
             // The old term has ended, so the log can no longer apply any earlier attempt. The calls are no longer in
             // doubt, and get the current term and new tickets.
             (pending.term, pending.was_forwarded, pending.is_in_doubt) = (self.term, false, false);
         }
-        self.repeat_only(now, pending, |_| true, Refusal::Busy.into(), out);
+        self.resend_or_fail(now, pending, |_| true, Refusal::Busy.into(), out);
     }
 
     /// Tries another replica for a batch that was not executed.
@@ -567,25 +580,26 @@ impl<T> Route<T> {
         &mut self,
         now: Time,
         from: NodeId,
-        batch: u64,
-        why: Decline,
-        out: &mut Routed<T>,
+        batch_id: u64,
+        decline: Decline,
+        out: &mut RouteOutput<T>,
     ) {
-        let Some(pending) = self.take_pending(from, batch) else { return };
-        let Some(mut pending) = self.end_attempt(now, from, batch, pending, out) else { return };
-        pending.awaits_catch_up |= matches!(why, Decline::Behind | Decline::Loading);
-        match why {
+        let Some(pending) = self.take_pending(from, batch_id) else { return };
+        let Some(mut pending) = self.end_attempt(now, from, batch_id, pending, out) else { return };
+        pending.awaits_catch_up |= matches!(decline, Decline::Behind | Decline::Loading);
+        match decline {
             Decline::Behind => {
                 // The replica lacks recent writes. Send requests to one that has them instead.
                 let mut holders = self.recent_writes.iter().rev().map(|write| write.holder);
                 self.pinned_replica =
                     holders.find(|node| *node != from && self.replicas.contains(node));
             }
-            Decline::Unwritable(why) => {
+            Decline::Unwritable(reason) => {
                 self.unwritable_at.insert(from, now);
                 self.pinned_replica.take_if(|pinned_replica| *pinned_replica == from);
                 pending.refused_by.push(from);
-                let needs_space = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
+                let needs_space =
+                    pending.calls.iter().any(|it| Task::needs_disk_space(&it.operation));
                 // A replica that is only short of space refuses writes that need space, but still accepts deletes. Such
                 // a replica is in `unwritable_at` too. A batch that needs no space therefore ignores that list, and
                 // gives up only once every replica has refused this very batch.
@@ -598,37 +612,39 @@ impl<T> Route<T> {
                     // Fail the writes that need space, and retry the other calls, such as deletes, without them. If it
                     // was the deletes that were refused, or if they could overtake a write that is in doubt, retry only
                     // the reads.
-                    let is_repeated: fn(&Call) -> bool = if needs_space && !pending.is_in_doubt {
-                        |call| !Task::needs_space(&call.operation)
+                    let should_resend: fn(&Call) -> bool = if needs_space && !pending.is_in_doubt {
+                        |call| !Task::needs_disk_space(&call.operation)
                     } else {
                         |call| call.kind != CallKind::Write
                     };
-                    let failure = Failure::Unwritable(why);
-                    return self.repeat_only(now, pending, is_repeated, failure, out);
+                    let failure = Failure::Unwritable(reason);
+                    return self.resend_or_fail(now, pending, should_resend, failure, out);
                 }
             }
             Decline::Moved | Decline::Loading => {}
         }
         self.paused_until.insert(from, now + DECLINE_PAUSE);
-        self.send(now, pending, out);
+        self.send_batch(now, pending, out);
     }
 
     /// Retries or fails the calls at a replica whose link has closed. Call [`Self::update`] first.
-    pub(crate) fn on_link_down(&mut self, now: Time, peer: NodeId, out: &mut Routed<T>) {
+    pub(crate) fn on_link_down(&mut self, now: Time, peer: NodeId, out: &mut RouteOutput<T>) {
         // Writes that the peer had not replicated may never arrive, so stop waiting for them.
         self.recent_writes.retain(|write| write.holder != peer);
-        let is_at_peer = |_: &u64, it: &mut Pending<T>| it.is_at(peer);
-        let lost: Vec<_> = self.pending.extract_if(.., is_at_peer).collect();
-        for (batch, mut pending) in lost {
+        let is_at_peer = |_: &u64, it: &mut PendingBatch<T>| it.is_at(peer);
+        let lost: Vec<_> = self.pending_batches.extract_if(.., is_at_peer).collect();
+        for (batch_id, mut pending) in lost {
             pending.is_in_doubt = true;
-            let Some(pending) = self.end_attempt(now, peer, batch, pending, out) else { continue };
-            self.repeat_only(now, pending, is_repeatable, Refusal::Unknown.into(), out);
+            let Some(pending) = self.end_attempt(now, peer, batch_id, pending, out) else {
+                continue;
+            };
+            self.resend_or_fail(now, pending, is_repeatable, Refusal::Unknown.into(), out);
         }
     }
 
     /// Retries, hedges and times out pending batches.
-    pub(crate) fn tick(&mut self, now: Time, out: &mut Routed<T>) {
-        self.recent_writes.retain(|write| now.since(write.at) < RECENT_WRITE_TIME);
+    pub(crate) fn tick(&mut self, now: Time, out: &mut RouteOutput<T>) {
+        self.recent_writes.retain(|write| now.since(write.recorded_at) < RECENT_WRITE_TIME);
         self.pinned_replica.take_if(|_| self.recent_writes.is_empty());
         self.unwritable_at.retain(|_, at| now.since(*at) < AVOID_UNWRITABLE_TIME);
         let round_trips = self
@@ -643,19 +659,19 @@ impl<T> Route<T> {
         self.record_progress(now);
         self.fail_overdue_writes(now, out);
         // A batch needs attention if it has no replica yet, or if its replica's answer is overdue.
-        let is_due = |(_, pending): &(&u64, &Pending<T>)| {
+        let is_due = |(_, pending): &(&u64, &PendingBatch<T>)| {
             pending.target.is_none_or(|(_, sent_at)| {
                 self.transfers.is_overdue(sent_at + REPLY_TIMEOUT, pending.progress_at, now)
             })
         };
-        // Take only one batch out of `self.pending` at a time. Sending it may issue tickets. Each new ticket names the
-        // oldest ticket in `self.pending`, and the log rejects all older ones from then on. If other batches were taken
+        // Take only one batch out of `self.pending_batches` at a time. Sending it may issue tickets. Each new ticket names the
+        // oldest ticket in `self.pending_batches`, and the log rejects all older ones from then on. If other batches were taken
         // out as well, the log could reject their tickets.
-        for id in Vec::from_iter(self.pending.iter().filter(is_due).map(|(id, _)| *id)) {
-            let Some(pending) = self.pending.remove(&id) else { continue };
+        for id in Vec::from_iter(self.pending_batches.iter().filter(is_due).map(|(id, _)| *id)) {
+            let Some(pending) = self.pending_batches.remove(&id) else { continue };
             match pending.target {
                 Some(_) => self.fail(now, pending, Refusal::Unknown.into(), out),
-                None => self.send(now, pending, out),
+                None => self.send_batch(now, pending, out),
             }
         }
         self.hedge(now, out);
@@ -663,8 +679,8 @@ impl<T> Route<T> {
 
     /// Fails the writes that have been in doubt for too long with `UNKNOWN`, and repeats the independent reads of their
     /// batches. Writes that went only to the node's own replica are left to that replica's timeouts.
-    fn fail_overdue_writes(&mut self, now: Time, out: &mut Routed<T>) {
-        let is_overdue = |(_, pending): &(&u64, &Pending<T>)| {
+    fn fail_overdue_writes(&mut self, now: Time, out: &mut RouteOutput<T>) {
+        let is_overdue = |(_, pending): &(&u64, &PendingBatch<T>)| {
             let Some(deadline) = doubt::deadline(pending.received_at, pending.maybe_executed_since)
                 .filter(|at| *at <= now)
             else {
@@ -672,7 +688,8 @@ impl<T> Route<T> {
             };
             let round_trips =
                 self.replicas.iter().filter_map(|node| self.transfers.round_trip(*node));
-            let slack = ROUND_TRIPS_MAX * slack::of(round_trips.max().unwrap_or_default());
+            let slow_link_allowance =
+                ROUND_TRIPS_MAX * slack::of(round_trips.max().unwrap_or_default());
             let mut unanswered_calls = pending
                 .calls
                 .iter()
@@ -680,11 +697,16 @@ impl<T> Route<T> {
                 .filter(|(_, requester)| requester.is_some());
             (pending.is_in_doubt || pending.target.is_some_and(|(to, _)| to != self.me))
                 && unanswered_calls.any(|(call, _)| call.kind == CallKind::Write)
-                && self.transfers.is_overdue(deadline + slack, pending.progress_at, now)
+                && self.transfers.is_overdue(
+                    deadline + slow_link_allowance,
+                    pending.progress_at,
+                    now,
+                )
         };
-        for id in Vec::from_iter(self.pending.iter().filter(is_overdue).map(|(id, _)| *id)) {
-            let Some(pending) = self.pending.remove(&id) else { continue };
-            self.repeat_only(now, pending, is_independent_read, Refusal::Unknown.into(), out);
+        for id in Vec::from_iter(self.pending_batches.iter().filter(is_overdue).map(|(id, _)| *id))
+        {
+            let Some(pending) = self.pending_batches.remove(&id) else { continue };
+            self.resend_or_fail(now, pending, is_independent_read, Refusal::Unknown.into(), out);
         }
     }
 
@@ -694,7 +716,7 @@ impl<T> Route<T> {
     fn record_progress(&mut self, now: Time) {
         let may_have_late_writes = self.may_have_late_writes();
         let old_batches = self
-            .pending
+            .pending_batches
             .iter_mut()
             .filter(|(_, it)| now.since(it.received_at) >= SEARCH_TIMEOUT / 2);
         for (id, pending) in old_batches {
@@ -704,7 +726,8 @@ impl<T> Route<T> {
                 Some((_, at)) if self.is_switching && now < at + HELD_TIMEOUT => Some(now),
                 // The batch is at a peer, or at two if it was hedged. They report the batches that they still work on.
                 Some((to, _)) if to != self.me => {
-                    let second = pending.hedge.second.map(|it| self.transfers.pending_at(it, *id));
+                    let second =
+                        pending.hedge.second_replica.map(|it| self.transfers.pending_at(it, *id));
                     self.transfers.pending_at(to, *id).max(second.flatten())
                 }
                 // The batch waits for a replica and not for data, so no transfer extends its timeouts.
@@ -717,7 +740,7 @@ impl<T> Route<T> {
     }
 
     /// Returns the best usable replica that has not refused this batch.
-    fn untried_replica(&self, now: Time, pending: &Pending<T>) -> Option<NodeId> {
+    fn untried_replica(&self, now: Time, pending: &PendingBatch<T>) -> Option<NodeId> {
         self.usable_replicas(now).find(|node| !pending.refused_by.contains(node))
     }
 
@@ -725,54 +748,59 @@ impl<T> Route<T> {
         self.replicas.iter().filter(|node| !self.unwritable_at.contains_key(node))
     }
 
-    /// Resends the unanswered calls that `is_repeated` selects, as a new batch. The other calls fail with `failure`, or
+    /// Resends the unanswered calls that `should_resend` selects, as a new batch. The other calls fail with `failure`, or
     /// with `UNKNOWN` if they have a ticket and are in doubt.
-    fn repeat_only(
+    fn resend_or_fail(
         &mut self,
         now: Time,
-        pending: Pending<T>,
-        is_repeated: fn(&Call) -> bool,
+        pending: PendingBatch<T>,
+        should_resend: fn(&Call) -> bool,
         failure: Failure,
-        out: &mut Routed<T>,
+        out: &mut RouteOutput<T>,
     ) {
         self.pending_bytes -= pending.bytes;
-        let (mut repeated, first_reply) = (Calls::default(), out.replies.len());
+        let (mut resent, first_new_outcome) = (Calls::default(), out.outcomes.len());
         for ((index, call), requester) in (0..).zip(pending.calls.iter()).zip(pending.requesters) {
             match requester {
                 // A later read of the same client is already answered. A retry of this earlier read could see a newer
                 // state than the later one did, so fail it.
                 Some(requester)
                     if pending
-                        .read_progress
+                        .read_progress_by_run
                         .get(&call.run)
                         .is_some_and(|(_, last_answered)| *last_answered > index) =>
                 {
-                    out.replies.push((requester, Outcome::failed(Refusal::NoQuorum)))
+                    out.outcomes.push((requester, Outcome::failed(Refusal::NoQuorum)))
                 }
-                Some(requester) if is_repeated(call) => {
-                    repeated.bytes += call.bytes();
-                    repeated.calls.push(call.clone());
-                    repeated.requesters.push(Some(requester));
+                Some(requester) if should_resend(call) => {
+                    resent.bytes += call.estimated_bytes();
+                    resent.calls.push(call.clone());
+                    resent.requesters.push(Some(requester));
                 }
                 Some(requester) if pending.is_in_doubt && call.ticket.is_some() => {
-                    out.replies.push((requester, Outcome::failed(Refusal::Unknown)))
+                    out.outcomes.push((requester, Outcome::failed(Refusal::Unknown)))
                 }
                 requester => {
-                    out.replies.extend(requester.map(|it| (it, Outcome::failed(failure.clone()))))
+                    out.outcomes.extend(requester.map(|it| (it, Outcome::failed(failure.clone()))))
                 }
             }
         }
-        if out.replies[first_reply..].iter().any(|(_, it)| it.may_have_written()) {
+        if out.outcomes[first_new_outcome..].iter().any(|(_, it)| it.may_have_written()) {
             self.end_term(pending.term);
         }
-        if !repeated.calls.is_empty() {
-            let Pending {
-                received_at, maybe_executed_since, was_forwarded, is_in_doubt, term, ..
+        if !resent.calls.is_empty() {
+            let PendingBatch {
+                received_at,
+                maybe_executed_since,
+                was_forwarded,
+                is_in_doubt,
+                term,
+                ..
             } = pending;
-            let fresh = Pending::new(now, repeated);
+            let fresh = PendingBatch::new(now, resent);
             self.add_pending(
                 now,
-                Pending {
+                PendingBatch {
                     received_at,
                     maybe_executed_since,
                     was_forwarded,
@@ -785,27 +813,27 @@ impl<T> Route<T> {
         }
     }
 
-    /// Raises this node's term above `sent_in`, the term of a call that has failed with `UNKNOWN`. The next batch
+    /// Raises this node's term above `failed_term`, the term of a call that has failed with `UNKNOWN`. The next batch
     /// carries the new term to the log, which then skips writes of the old one.
-    fn end_term(&mut self, sent_in: Option<Term>) {
-        if let Some((term, sent_in)) = self.term.as_mut().zip(sent_in) {
-            term.give_up(sent_in);
+    fn end_term(&mut self, failed_term: Option<Term>) {
+        if let Some((term, failed_term)) = self.term.as_mut().zip(failed_term) {
+            term.give_up(failed_term);
         }
     }
 
     /// Removes and returns a pending batch, unless `from` is not one of the replicas that have it.
-    fn take_pending(&mut self, from: NodeId, batch: u64) -> Option<Pending<T>> {
-        self.pending.get(&batch).filter(|it| it.is_at(from))?;
-        self.pending.remove(&batch)
+    fn take_pending(&mut self, from: NodeId, batch_id: u64) -> Option<PendingBatch<T>> {
+        self.pending_batches.get(&batch_id).filter(|it| it.is_at(from))?;
+        self.pending_batches.remove(&batch_id)
     }
 
     /// Sends a batch to the best replica under a new id. Without a usable replica, the batch waits for the next tick.
     /// It fails once the search has timed out.
-    fn send(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
+    fn send_batch(&mut self, now: Time, mut pending: PendingBatch<T>, out: &mut RouteOutput<T>) {
         if let Some(failure) = self.search_failure(now, &pending) {
             return self.fail(now, pending, failure, out);
         }
-        self.next_id += 1;
+        self.last_batch_id += 1;
         pending.target =
             self.untried_replica(now, &pending).or_else(|| self.target(now)).map(|to| (to, now));
         if let Some((to, _)) = pending.target {
@@ -815,23 +843,23 @@ impl<T> Route<T> {
             if !pending.is_in_doubt {
                 pending.maybe_executed_since = now;
             }
-            let batch = self.build_batch(now, self.next_id, to, &pending);
+            let batch = self.build_batch(now, self.last_batch_id, to, &pending);
             pending.required_dots.clone_from(&batch.after);
-            out.send.push(Outgoing { to, message: Message::Batch(batch) });
+            out.messages.push(Outgoing { to, message: Message::Batch(batch) });
         }
-        self.pending.insert(self.next_id, pending);
+        self.pending_batches.insert(self.last_batch_id, pending);
     }
 
     /// Builds the message for `to`. Its field `after` lists the recent writes that `to` is not known to have.
-    fn build_batch(&self, now: Time, id: u64, to: NodeId, pending: &Pending<T>) -> Batch {
-        let elsewhere = self.recent_writes.iter().filter(|write| write.holder != to);
-        let epoch = elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
+    fn build_batch(&self, now: Time, id: u64, to: NodeId, pending: &PendingBatch<T>) -> Batch {
+        let writes_elsewhere = self.recent_writes.iter().filter(|write| write.holder != to);
+        let epoch = writes_elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
         // From wire level 29, a batch that has waited at this node tells the replica how long, plus one round trip.
         let reports_age =
             pending.term.is_some() && self.level >= LEVEL_29 && now > pending.received_at;
         Batch {
             id,
-            after: elsewhere.map(|write| write.dot).collect(),
+            after: writes_elsewhere.map(|write| write.dot).collect(),
             epoch,
             calls: Arc::clone(&pending.calls),
             term: pending.term,
@@ -842,28 +870,34 @@ impl<T> Route<T> {
     }
 
     /// Returns the failure to report if the search for a replica has timed out.
-    fn search_failure(&self, now: Time, pending: &Pending<T>) -> Option<Failure> {
+    fn search_failure(&self, now: Time, pending: &PendingBatch<T>) -> Option<Failure> {
         if self.is_open
             && self.replicas.is_empty()
-            && now.since(self.replicas_since) >= OUTAGE_TIMEOUT
+            && now.since(self.replicas_changed_at) >= OUTAGE_TIMEOUT
         {
             return Some(Failure::ShardDown(self.shard));
         }
         let failure =
             if self.is_open { Failure::ShardBusy(self.shard) } else { Failure::NotFormed };
         self.transfers
-            .is_overdue(pending.search_began + SEARCH_TIMEOUT, pending.progress_at, now)
+            .is_overdue(pending.search_began_at + SEARCH_TIMEOUT, pending.progress_at, now)
             .then_some(failure)
     }
 
-    fn fail(&mut self, now: Time, pending: Pending<T>, failure: Failure, out: &mut Routed<T>) {
-        self.repeat_only(now, pending, |_| false, failure, out);
+    fn fail(
+        &mut self,
+        now: Time,
+        pending: PendingBatch<T>,
+        failure: Failure,
+        out: &mut RouteOutput<T>,
+    ) {
+        self.resend_or_fail(now, pending, |_| false, failure, out);
     }
 
     /// Remembers that `holder` has this write, unless a later write of the same origin is remembered. If the list is
     /// full, drops its first entry.
     fn record_write(&mut self, now: Time, holder: NodeId, epoch: Epoch, dot: Dot) {
-        let new = RecentWrite { dot, epoch, holder, at: now };
+        let new = RecentWrite { dot, epoch, holder, recorded_at: now };
         match self.recent_writes.iter_mut().find(|write| write.dot.origin == dot.origin) {
             Some(write) if write.dot.seq > dot.seq => {}
             Some(write) => *write = new,

@@ -36,15 +36,15 @@ use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 
 /// The bit that distinguishes the tokens of routed calls from those of the shard's other callers.
-const TOKEN_MARK: u64 = 1 << 63;
+const ROUTED_TOKEN_BIT: u64 = 1 << 63;
 
 /// How long a batch waits for its sender's earlier writes, and how many batches may wait.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(500);
 const WAITING_BATCHES_MAX: usize = 1_024;
 
-/// How long an entry of `forwarded_writes` may delay its sender's batches. That is enough for several gossip rounds to
+/// How long an entry of `unreceived_writes` may delay its sender's batches. That is enough for several gossip rounds to
 /// bring the write, and ends before the sender's route gives up its search for a replica.
-const FORWARDED_WRITE_WAIT_MAX: Duration = Duration::from_secs(4);
+const UNRECEIVED_WRITE_WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// Replies are sent in messages of about this many bytes.
 const MESSAGE_BYTES: usize = 256 << 10;
@@ -68,12 +68,12 @@ pub(super) struct BatchExecutor {
     /// This happens during a switch. This replica, still in strong mode, forwards a write to a voter that is already in
     /// eventual mode. The voter executes it locally, and only gossip brings it here. The sender assumes that the
     /// replica that answered has the write, so its next batches must wait until the write arrives.
-    forwarded_writes: BTreeMap<NodeId, (Dot, Time)>,
+    unreceived_writes: BTreeMap<NodeId, (Dot, Time)>,
     /// When the senders were last notified that their batches are still in progress.
-    reported_at: Time,
+    pending_reported_at: Time,
     last_token: u64,
     /// The bytes of replies in the last message of the outbox.
-    message_bytes: usize,
+    last_message_bytes: usize,
     rng: fastrand::Rng,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct BatchExecutor {
 #[derive(Clone, Copy, Debug)]
 struct Caller {
     node: NodeId,
-    batch: u64,
+    batch_id: u64,
     index: u32,
     is_scan: bool,
 }
@@ -95,10 +95,10 @@ impl BatchExecutor {
             is_serving: false,
             waiting_batches,
             pending_calls,
-            forwarded_writes: BTreeMap::new(),
-            reported_at: Time::START,
+            unreceived_writes: BTreeMap::new(),
+            pending_reported_at: Time::START,
             last_token: 0,
-            message_bytes: 0,
+            last_message_bytes: 0,
             rng,
         }
     }
@@ -111,78 +111,83 @@ impl BatchExecutor {
     /// Executes, queues or declines a batch.
     pub(super) fn receive(
         &mut self,
-        step: &mut ReplicaContext<'_>,
-        from: NodeId,
+        cx: &mut ReplicaContext<'_>,
+        sender: NodeId,
         batch: Batch,
         outbox: &mut Vec<Outgoing>,
     ) {
-        self.admit(step, step.now, from, batch, outbox);
+        self.admit(cx, cx.now, sender, batch, outbox);
     }
 
     /// Retries the waiting batches.
-    pub(super) fn resume(&mut self, step: &mut ReplicaContext<'_>, outbox: &mut Vec<Outgoing>) {
-        self.forwarded_writes.retain(|_, (dot, at)| {
-            !step.shard.holds(*dot) && step.now.since(*at) < FORWARDED_WRITE_WAIT_MAX
+    pub(super) fn retry_waiting_batches(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        outbox: &mut Vec<Outgoing>,
+    ) {
+        self.unreceived_writes.retain(|_, (dot, answered_at)| {
+            !cx.shard.holds(*dot) && cx.now.since(*answered_at) < UNRECEIVED_WRITE_WAIT_MAX
         });
-        for (arrived_at, node, batch) in std::mem::take(&mut self.waiting_batches) {
-            self.admit(step, arrived_at, node, batch, outbox);
+        for (arrived_at, sender, batch) in std::mem::take(&mut self.waiting_batches) {
+            self.admit(cx, arrived_at, sender, batch, outbox);
         }
     }
 
     /// Takes the finished outcomes of routed calls from the shard, and queues their replies. Now and then it also tells
     /// the senders of unfinished batches that these are still pending, so that they do not time out.
-    pub(super) fn collect(&mut self, shard: &mut Shard, outbox: &mut Vec<Outgoing>) {
-        let finished = shard.answered().extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0);
+    pub(super) fn collect_outcomes(&mut self, shard: &mut Shard, outbox: &mut Vec<Outgoing>) {
+        let finished =
+            shard.completed_outcomes().extract_if(.., |(token, _)| token.0 & ROUTED_TOKEN_BIT != 0);
         for (token, outcome) in finished.collect::<Vec<_>>() {
             if let Some(caller) = self.pending_calls.remove(&token) {
-                // The write was made at another replica, in eventual mode; see `forwarded_writes`.
+                // The write was made at another replica, in eventual mode; see `unreceived_writes`.
                 if let Some((stamp, dot)) = outcome.last_write()
                     && !stamp.epoch.is_strong()
                     && !shard.holds(dot)
                 {
-                    self.forwarded_writes.insert(caller.node, (dot, shard.state().now()));
+                    self.unreceived_writes.insert(caller.node, (dot, shard.state().now()));
                 }
-                self.reply(shard, caller, outcome, outbox);
+                self.queue_reply(shard, caller, outcome, outbox);
             }
         }
         let now = shard.state().now();
-        if !self.is_idle() && now.since(self.reported_at) >= REPORT_INTERVAL {
-            self.reported_at = now;
-            shard.report_pending(now, self.pending_calls.values().map(|it| (it.node, it.batch)));
+        if !self.is_idle() && now.since(self.pending_reported_at) >= REPORT_INTERVAL {
+            self.pending_reported_at = now;
+            shard.report_pending(now, self.pending_calls.values().map(|it| (it.node, it.batch_id)));
         }
     }
 
     /// Executes or declines a batch, or lets it wait for its sender's earlier writes.
     fn admit(
         &mut self,
-        step: &mut ReplicaContext<'_>,
+        cx: &mut ReplicaContext<'_>,
         arrived_at: Time,
-        node: NodeId,
+        sender: NodeId,
         batch: Batch,
         outbox: &mut Vec<Outgoing>,
     ) {
         match self
-            .decline_reason(step.shard, node, Some(&batch))
-            .or_else(|| decline_if_unwritable(step, node, &batch))
+            .decline_reason(cx.shard, sender, Some(&batch))
+            .or_else(|| decline_if_unwritable(cx, sender, &batch))
         {
-            None => self.execute(step, node, &batch, outbox),
+            None => self.execute(cx, sender, &batch, outbox),
             Some(Decline::Behind)
-                if step.now.since(arrived_at) < BATCH_WAIT_MAX
+                if cx.now.since(arrived_at) < BATCH_WAIT_MAX
                     && self.waiting_batches.len() < WAITING_BATCHES_MAX =>
             {
-                self.waiting_batches.push_back((arrived_at, node, batch));
+                self.waiting_batches.push_back((arrived_at, sender, batch));
             }
             Some(why) => outbox
-                .push(Outgoing { to: node, message: Message::Declined { batch: batch.id, why } }),
+                .push(Outgoing { to: sender, message: Message::Declined { batch: batch.id, why } }),
         }
     }
 
     /// Returns the reason why `batch` cannot be executed now. Without a batch, returns a reason that applies to every
-    /// batch of the node `from`.
+    /// batch of the node `sender`.
     pub(super) fn decline_reason(
         &self,
         shard: &Shard,
-        from: NodeId,
+        sender: NodeId,
         batch: Option<&Batch>,
     ) -> Option<Decline> {
         let has_stale_read =
@@ -201,7 +206,7 @@ impl BatchExecutor {
             }
             _ if is_unknown_to_voters(shard) => Some(Decline::Loading),
             _ if batch.is_some_and(|it| lacks_earlier_writes(shard, it)) => Some(Decline::Behind),
-            _ if self.forwarded_writes.get(&from).is_some_and(|(dot, _)| !shard.holds(*dot)) => {
+            _ if self.unreceived_writes.get(&sender).is_some_and(|(dot, _)| !shard.holds(*dot)) => {
                 Some(Decline::Behind)
             }
             _ => None,
@@ -211,63 +216,72 @@ impl BatchExecutor {
     /// Submits a batch's calls in order. They are decoded in groups, so that the store can prefetch their keys.
     fn execute(
         &mut self,
-        step: &mut ReplicaContext<'_>,
-        node: NodeId,
+        cx: &mut ReplicaContext<'_>,
+        sender: NodeId,
         batch: &Batch,
         outbox: &mut Vec<Outgoing>,
     ) {
-        let (layout, shard) = (self.layout, step.shard.config().shard);
+        let (layout, shard_id) = (self.layout, cx.shard.config().shard);
         let (mut index, mut tasks) = (0, Vec::with_capacity(batch.calls.len().min(GROUP)));
         for group in batch.calls.chunks(GROUP) {
             tasks.extend(group.iter().map(|call| Task::decode(&call.operation).ok()));
-            if step.shard.is_local() {
-                step.shard
-                    .store()
-                    .prefetch_keys(tasks.iter().flatten().filter_map(Task::first_key));
+            if cx.shard.is_local() {
+                cx.shard.store().prefetch_keys(tasks.iter().flatten().filter_map(Task::first_key));
             }
             for (call, task) in group.iter().zip(tasks.drain(..)) {
                 let is_scan = task.as_ref().is_some_and(split::is_scan);
-                let caller = Caller { node, batch: batch.id, index, is_scan };
-                let outcome =
-                    match task.map(|it| split::confine_to_shard(layout, shard, Cow::Owned(it))) {
-                        Some(task) => self.submit(step, caller, &task, call, batch),
-                        None => Some(Outcome::answered(Refused::Syntax.into())),
-                    };
+                let caller = Caller { node: sender, batch_id: batch.id, index, is_scan };
+                let outcome = match task
+                    .map(|it| split::confine_to_shard(layout, shard_id, Cow::Owned(it)))
+                {
+                    Some(task) => self.submit(cx, caller, &task, call, batch),
+                    None => Some(Outcome::answered(Refused::Syntax.into())),
+                };
                 if let Some(outcome) = outcome {
-                    self.reply(step.shard, caller, outcome, outbox);
+                    self.queue_reply(cx.shard, caller, outcome, outbox);
                 }
                 index += 1;
             }
         }
         // This batch's order is fixed now. Tasks that are submitted after it may overtake it.
-        step.shard.next_client();
+        cx.shard.begin_next_client();
     }
 
     /// Submits a task to the shard. Returns `None` if its outcome comes later.
     fn submit(
         &mut self,
-        step: &mut ReplicaContext<'_>,
+        cx: &mut ReplicaContext<'_>,
         caller: Caller,
         task: &Task<'_>,
         call: &Call,
         batch: &Batch,
     ) -> Option<Outcome> {
         let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
-        let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
+        let moment = Moment { wall: cx.wall, dice: self.rng.u64(..) };
         // An unwritable node refuses all writes. One that is only short of disk space refuses those that add data.
-        let shortage = || step.shortage.filter(|_| task.step.needs_space());
-        if let Some(why) = step.unwritable.filter(|_| task.step.is_write()).or_else(shortage) {
-            return Some(Outcome::failed(Failure::Unwritable(why.to_owned())));
+        let shortage = || cx.shortage_reason.filter(|_| task.step.needs_disk_space());
+        if let Some(reason) =
+            cx.unwritable_reason.filter(|_| task.step.is_write()).or_else(shortage)
+        {
+            return Some(Outcome::failed(Failure::Unwritable(reason.to_owned())));
         }
         self.last_token += 1;
         let (token, in_order) =
-            (Token(TOKEN_MARK | self.last_token), kind == CallKind::OrderedRead);
+            (Token(ROUTED_TOKEN_BIT | self.last_token), kind == CallKind::OrderedRead);
         let accepts_stale = kind == CallKind::StaleRead;
         let author = batch.term.map(|term| Author::new(caller.node, term));
         let age = batch.age.unwrap_or_default();
-        let submission =
-            Submission { token, task, moment, accepts_stale, in_order, ticket, author, age };
-        let outcome = step.shard.submit(step.now, submission, step.output);
+        let submission = Submission {
+            token,
+            task,
+            moment,
+            accepts_stale,
+            is_behind_write: in_order,
+            ticket,
+            author,
+            age,
+        };
+        let outcome = cx.shard.submit(cx.now, submission, cx.output);
         if outcome.is_none() {
             self.pending_calls.insert(token, caller);
         }
@@ -275,7 +289,7 @@ impl BatchExecutor {
     }
 
     /// Queues a call's reply. It joins the outbox's last message if that is for the same batch and has room.
-    fn reply(
+    fn queue_reply(
         &mut self,
         shard: &Shard,
         caller: Caller,
@@ -289,22 +303,22 @@ impl BatchExecutor {
         let mut reply = Reply::new(outcome, shard.wire_level());
         let bytes = reply.bytes();
         if bytes > REMOTE_REPLY_BYTES_MAX && caller.node != shard.config().node {
-            let too_long = Outcome::failed(Failure::ReplyTooLong).with(written);
+            let too_long = Outcome::failed(Failure::ReplyTooLong).with_writes(written);
             reply = Reply::new(too_long, shard.wire_level());
         }
         match outbox.last_mut() {
             Some(Outgoing { to, message: Message::Replies { batch, replies } })
-                if (*to, *batch) == (caller.node, caller.batch)
-                    && self.message_bytes + bytes <= MESSAGE_BYTES =>
+                if (*to, *batch) == (caller.node, caller.batch_id)
+                    && self.last_message_bytes + bytes <= MESSAGE_BYTES =>
             {
-                self.message_bytes += bytes;
+                self.last_message_bytes += bytes;
                 replies.push((caller.index, reply));
             }
             _ => {
-                self.message_bytes = bytes;
+                self.last_message_bytes = bytes;
                 let mut replies = Vec::with_capacity(GROUP);
                 replies.push((caller.index, reply));
-                let message = Message::Replies { batch: caller.batch, replies };
+                let message = Message::Replies { batch: caller.batch_id, replies };
                 outbox.push(Outgoing { to: caller.node, message });
             }
         }
@@ -313,14 +327,15 @@ impl BatchExecutor {
 
 /// Declines a batch with writes that the node cannot store, so that another replica takes them.
 fn decline_if_unwritable(
-    step: &ReplicaContext<'_>,
+    cx: &ReplicaContext<'_>,
     sender: NodeId,
     batch: &Batch,
 ) -> Option<Decline> {
     let writes = || batch.calls.iter().filter(|it| it.kind == CallKind::Write);
-    let shortage = || step.shortage.filter(|_| writes().any(|it| Task::needs_space(&it.operation)));
-    let why = step.unwritable.filter(|_| writes().next().is_some()).or_else(shortage)?;
-    if step.is_stopping && sender != step.shard.config().node {
+    let shortage =
+        || cx.shortage_reason.filter(|_| writes().any(|it| Task::needs_disk_space(&it.operation)));
+    let reason = cx.unwritable_reason.filter(|_| writes().next().is_some()).or_else(shortage)?;
+    if cx.is_stopping && sender != cx.shard.config().node {
         // The node refuses writes only because it is shutting down, so do not report a storage failure. After `Loading`
         // the sender keeps trying. If no other replica answers, it reports the shard as down once its last link to one
         // has closed.
@@ -328,13 +343,13 @@ fn decline_if_unwritable(
     }
     // Release 0.2.0 cannot decode `Decline::Unwritable`. So below level 22 the batch is accepted, and `submit` fails
     // each such write separately.
-    (step.shard.wire_level() >= LEVEL_22).then(|| Decline::Unwritable(why.to_owned()))
+    (cx.shard.wire_level() >= LEVEL_22).then(|| Decline::Unwritable(reason.to_owned()))
 }
 
 /// Whether this replica forwards requests to voters and has links to some, but has completed a handshake with none of
 /// them (`is_open_to`). Its forwarded requests would then get no answer.
 fn is_unknown_to_voters(shard: &Shard) -> bool {
-    let voters = || shard.peers().filter(|peer| shard.votes(*peer));
+    let voters = || shard.peers().filter(|peer| shard.is_voter(*peer));
     shard.service() == ServiceState::Forward
         && voters().next().is_some()
         && !voters().any(|voter| shard.is_open_to(voter))

@@ -33,9 +33,9 @@ pub(crate) enum Split<'a> {
 pub(crate) struct Gather {
     merge: Merge,
     answers: Vec<Answer>,
-    unanswered: usize,
+    unanswered_count: usize,
     /// The total size of the answers so far.
-    bytes: usize,
+    answer_bytes: usize,
     /// The error to report instead of a merged answer: an error reply of a command, or a failure.
     error: Option<Result<Answer, Failure>>,
     written: Vec<Written>,
@@ -93,21 +93,21 @@ pub(crate) fn to_cluster_cursor(layout: Layout, shard: ShardId, outcome: &mut Ou
 /// Decides which shards `task` goes to. `random` picks the shard whose answer to `RANDOMKEY` is used.
 #[inline]
 pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, random: u64) -> Split<'a> {
-    let everywhere =
+    let to_all_shards =
         |merge| split_into_parts(layout.ids().map(|id| (id, task.clone())).collect(), merge);
     let Step::Operation(operation) = &task.step else {
-        return match task.flush() {
-            Some(_) => everywhere(Merge::Ok),
+        return match task.flush_scope() {
+            Some(_) => to_all_shards(Merge::Ok),
             None if task.step.spans_database() => Split::Refused(Failure::SpansShards),
             None => split_by_keys(layout, task),
         };
     };
     match operation {
         Operation::Text(Text::Get(key) | Text::Set { key, .. }) => Split::One(layout.shard_of(key)),
-        Operation::Keys(Keys::Size) => everywhere(Merge::Sum),
-        Operation::Keys(Keys::Flush) => everywhere(Merge::Ok),
-        Operation::Keys(Keys::All { .. }) => everywhere(Merge::Concatenate),
-        Operation::Keys(Keys::Random) => everywhere(Merge::Any(random)),
+        Operation::Keys(Keys::Size) => to_all_shards(Merge::Sum),
+        Operation::Keys(Keys::Flush) => to_all_shards(Merge::Ok),
+        Operation::Keys(Keys::All { .. }) => to_all_shards(Merge::Concatenate),
+        Operation::Keys(Keys::Random) => to_all_shards(Merge::Any(random)),
         Operation::Keys(Keys::Scan { cursor, .. }) => match cursor_shard(*cursor) {
             shard if usize::from(shard.0) < layout.shards() => Split::One(shard),
             _ => Split::Refused(Failure::InvalidCursor),
@@ -132,13 +132,18 @@ fn split_by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
         return Split::One(first);
     }
     let Step::Operation(operation) = &task.step else { return Split::Refused(Failure::CrossShard) };
-    let (make_operation, is_count): (fn(Vec<Argument<'a>>) -> Operation<'a>, _) = match operation {
-        Operation::Keys(Keys::Delete(_)) => (|keys| Operation::Keys(Keys::Delete(keys)), true),
-        Operation::Keys(Keys::Exists(_)) => (|keys| Operation::Keys(Keys::Exists(keys)), true),
-        Operation::Keys(Keys::Versions(_)) => (|keys| Operation::Keys(Keys::Versions(keys)), false),
-        Operation::Text(Text::GetMany(_)) => (|keys| Operation::Text(Text::GetMany(keys)), false),
-        _ => return Split::Refused(Failure::CrossShard),
-    };
+    let (make_operation, answers_with_count): (fn(Vec<Argument<'a>>) -> Operation<'a>, _) =
+        match operation {
+            Operation::Keys(Keys::Delete(_)) => (|keys| Operation::Keys(Keys::Delete(keys)), true),
+            Operation::Keys(Keys::Exists(_)) => (|keys| Operation::Keys(Keys::Exists(keys)), true),
+            Operation::Keys(Keys::Versions(_)) => {
+                (|keys| Operation::Keys(Keys::Versions(keys)), false)
+            }
+            Operation::Text(Text::GetMany(_)) => {
+                (|keys| Operation::Text(Text::GetMany(keys)), false)
+            }
+            _ => return Split::Refused(Failure::CrossShard),
+        };
     let (mut part_of_shard, mut parts) = (BTreeMap::new(), Vec::<(ShardId, Vec<_>)>::new());
     let mut part_of_key = Vec::with_capacity(keys.len());
     for key in keys {
@@ -153,27 +158,34 @@ fn split_by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
     }
     let make_task = |keys| Task::new(task.context, Step::Operation(make_operation(keys)));
     let parts = parts.into_iter().map(|(shard, keys)| (shard, make_task(keys))).collect();
-    split_into_parts(parts, if is_count { Merge::Sum } else { Merge::ByKey(part_of_key) })
+    split_into_parts(parts, if answers_with_count { Merge::Sum } else { Merge::ByKey(part_of_key) })
 }
 
 fn split_into_parts(parts: Vec<(ShardId, Task<'_>)>, merge: Merge) -> Split<'_> {
-    let (answers, unanswered) = (vec![Answer::Nil; parts.len()], parts.len());
+    let (answers, unanswered_count) = (vec![Answer::Nil; parts.len()], parts.len());
     Split::Many(
         parts,
-        Gather { merge, answers, unanswered, bytes: 0, error: None, written: Vec::new() },
+        Gather {
+            merge,
+            answers,
+            unanswered_count,
+            answer_bytes: 0,
+            error: None,
+            written: Vec::new(),
+        },
     )
 }
 
 impl Gather {
     /// Records the outcome of one part. Returns the merged outcome once all parts have answered.
-    pub(crate) fn add(&mut self, part: usize, outcome: Outcome) -> Option<Outcome> {
+    pub(crate) fn add(&mut self, part_index: usize, outcome: Outcome) -> Option<Outcome> {
         self.written.extend(outcome.written.iter().copied());
         let is_error = outcome.is_error();
         match outcome.answer {
             Ok(answer) if !is_error => {
-                self.bytes += answer.bytes();
-                if self.bytes <= ANSWER_BYTES_MAX {
-                    self.answers[part] = answer
+                self.answer_bytes += answer.bytes();
+                if self.answer_bytes <= ANSWER_BYTES_MAX {
+                    self.answers[part_index] = answer
                 } else {
                     self.error = Some(Ok(Refused::TooMuch.into()));
                 }
@@ -183,16 +195,16 @@ impl Gather {
             _ if self.error == Some(Err(Refusal::Unknown.into())) => {}
             error => self.error = Some(error),
         }
-        self.unanswered -= 1;
-        let answer = (self.unanswered == 0).then(|| match self.error.take() {
+        self.unanswered_count -= 1;
+        let answer = (self.unanswered_count == 0).then(|| match self.error.take() {
             // Some parts have written, so a plain error would wrongly tell the client that nothing was changed.
             Some(_) if !self.written.is_empty() => Err(Failure::PartlyApplied),
-            error => error.unwrap_or_else(|| Ok(self.merged())),
+            error => error.unwrap_or_else(|| Ok(self.merge_answers())),
         })?;
         Some(Outcome { answer, written: std::mem::take(&mut self.written).into(), effects: None })
     }
 
-    fn merged(&mut self) -> Answer {
+    fn merge_answers(&mut self) -> Answer {
         let answers = std::mem::take(&mut self.answers).into_iter();
         let elements = |answer| match answer {
             Answer::Array(all) => all.into_iter(),
@@ -292,7 +304,10 @@ mod tests {
             let Split::Many(_, mut gather) = split(layout(), &delete.into(), 0) else {
                 panic!("two shards")
             };
-            assert_eq!(gather.add(0, Outcome::answered(Answer::Integer(1)).with(written)), None);
+            assert_eq!(
+                gather.add(0, Outcome::answered(Answer::Integer(1)).with_writes(written)),
+                None
+            );
             let reply = gather.add(1, Outcome::failed(Refusal::NoQuorum)).unwrap();
             assert_eq!(reply == Outcome::failed(Refusal::NoQuorum), written.is_none());
         }

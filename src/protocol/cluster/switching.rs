@@ -26,7 +26,7 @@ pub(crate) fn refusal(overview: &Overview, order: &SwitchOrder) -> Option<Switch
 
 /// Returns the members that a switch to strong mode would wait for. Those are the nodes that have a replica but sent no
 /// report, and the serving replicas that another serving replica of their shard cannot reach. Nodes that `order` leaves
-/// out, or that have left or were retired (`gone`), do not count.
+/// out, or that have left or were retired (`departed`), do not count.
 pub(crate) fn unreachable(
     overview: &Overview,
     reports: &Reports,
@@ -40,7 +40,8 @@ pub(crate) fn unreachable(
             nodes.extend(placement.serving().filter(is_unlinked));
         }
     }
-    let is_awaited = |node: &NodeId| !order.without.contains(node) && !overview.gone.contains(node);
+    let is_awaited =
+        |node: &NodeId| !order.without.contains(node) && !overview.departed.contains(node);
     nodes.into_iter().filter(is_awaited).collect()
 }
 
@@ -56,7 +57,7 @@ pub(crate) fn stuck_shards(overview: &Overview, reports: &Reports, to: Mode) -> 
                 || report.mode == to
                 || can_replace_voters && report.mode == Mode::Eventual
         });
-        !is_done && (placement.is_lost(&overview.gone) || !can_switch)
+        !is_done && (placement.is_lost(&overview.departed) || !can_switch)
     })
 }
 

@@ -17,7 +17,7 @@ use crate::protocol::store::Version;
 use crate::protocol::wire::outcome::Outcome;
 
 /// The table's key in the control shard.
-const KEY: &[u8] = b"placement";
+const TABLE_KEY: &[u8] = b"placement";
 
 /// Where every shard should be, and in which mode. Fields are encoded by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -180,9 +180,9 @@ impl Placement {
         })
     }
 
-    /// Whether the shard is open and all its serving replicas are on nodes that are `gone`.
-    pub(crate) fn is_lost(&self, gone: &BTreeSet<NodeId>) -> bool {
-        self.is_open && self.serving().all(|node| gone.contains(&node))
+    /// Whether the shard is open and all its serving replicas are on nodes that are `departed`.
+    pub(crate) fn is_lost(&self, departed: &BTreeSet<NodeId>) -> bool {
+        self.is_open && self.serving().all(|node| departed.contains(&node))
     }
 
     /// Whether the shard can serve in `mode` with only the nodes that are `up`. Strong mode needs a majority of the
@@ -212,8 +212,8 @@ impl Placement {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoredTable {
     pub(crate) table: Table,
-    /// The version of `KEY` in the store, on which a proposal's compare-and-set depends.
-    key_version: Version,
+    /// The version of `TABLE_KEY` in the store, on which a proposal's compare-and-set depends.
+    watch_hash: Version,
 }
 
 /// A new table, to be written only if the old one is still current.
@@ -221,8 +221,8 @@ pub(crate) struct StoredTable {
 pub(crate) struct Proposal {
     /// The new table's version.
     pub(crate) version: u64,
-    /// The version that `KEY` must still have.
-    replaces: Version,
+    /// The version that `TABLE_KEY` must still have.
+    expected_watch_hash: Version,
     bytes: Vec<u8>,
 }
 
@@ -236,14 +236,14 @@ impl StoredTable {
         };
         // The key never expires, so any wall time will do.
         let table = reader
-            .string(KEY, WallTime(0), decode)
+            .string(TABLE_KEY, WallTime(0), decode)
             .filter(|_| control.state().may(Duty::Export))?;
-        Some(Self { table, key_version: reader.version(KEY, WallTime(0)) })
+        Some(Self { table, watch_hash: reader.version(TABLE_KEY, WallTime(0)) })
     }
 
     /// Whether the control shard still has this table.
     pub(crate) fn is_unchanged_in(&self, control: &Shard) -> bool {
-        control.store().reader().version(KEY, WallTime(0)) == self.key_version
+        control.store().reader().version(TABLE_KEY, WallTime(0)) == self.watch_hash
     }
 
     /// Whether this is the table that was proposed.
@@ -252,7 +252,7 @@ impl StoredTable {
     }
 
     /// Builds the proposal that makes `draft` the next version, and records that version in each changed placement.
-    pub(crate) fn replace(&self, mut draft: Table) -> Proposal {
+    pub(crate) fn propose(&self, mut draft: Table) -> Proposal {
         draft.version = self.table.version + 1;
         for (index, placement) in draft.shards.iter_mut().enumerate() {
             if self.table.shards.get(index) != Some(placement) {
@@ -260,15 +260,18 @@ impl StoredTable {
             }
         }
         let bytes = rmp_serde::to_vec_named(&draft).expect("a table in memory can be encoded");
-        Proposal { version: draft.version, replaces: self.key_version, bytes }
+        Proposal { version: draft.version, expected_watch_hash: self.watch_hash, bytes }
     }
 }
 
 impl Proposal {
     /// Returns the compare-and-set to execute in the control shard.
     pub(crate) fn operation(&self) -> Operation<'_> {
-        let set = Operation::set(Argument(KEY), Argument(&self.bytes), Expiry::None);
-        Operation::Batch { watched: vec![(Argument(KEY), self.replaces)], operations: vec![set] }
+        let set = Operation::set(Argument(TABLE_KEY), Argument(&self.bytes), Expiry::None);
+        Operation::Batch {
+            watched: vec![(Argument(TABLE_KEY), self.expected_watch_hash)],
+            operations: vec![set],
+        }
     }
 
     /// Whether `outcome` says that the table was written.

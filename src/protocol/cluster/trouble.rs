@@ -75,21 +75,21 @@ fn shard_troubles(
     shard: ShardId,
     placement: &Placement,
 ) -> Vec<Trouble> {
-    let (up, gone) = (&overview.up, &overview.gone);
-    let is_lost = placement.is_lost(gone);
+    let (up, departed) = (&overview.up, &overview.departed);
+    let is_lost = placement.is_lost(departed);
     // The planner's next step would restart the shard without data, which closes it to requests at first.
     let is_emptied =
         is_lost && overview.planned_table(up).placement(shard).is_some_and(|it| !it.is_open);
-    let copies = placement.serving().filter(|node| !gone.contains(node)).count();
+    let copy_count = placement.serving().filter(|node| !departed.contains(node)).count();
     let serving_reports = reports.serving(shard, placement);
-    let has_lost_voters = overview.are_up(placement)
+    let has_lost_voters = overview.are_replicas_up(placement)
         && serving_reports.len() == placement.serving().count()
         && serving_reports.iter().any(|(_, report)| report.mode == Mode::Eventual)
         && serving_reports.iter().all(|(_, report)| !report.has_quorum);
-    let live_copies = placement.serving().filter(|node| up.contains(node)).count();
-    let is_in_doubt = serving_reports.is_empty()
+    let live_copy_count = placement.serving().filter(|node| up.contains(node)).count();
+    let is_quorum_in_doubt = serving_reports.is_empty()
         && overview.mode() == Some(Mode::Strong)
-        && (1..=copies / 2).contains(&live_copies);
+        && (1..=copy_count / 2).contains(&live_copy_count);
     let shard_wide = [
         (Trouble::Lost, is_lost && !is_emptied),
         (Trouble::Emptied, is_emptied),
@@ -98,17 +98,17 @@ fn shard_troubles(
             placement.is_open && !is_lost && placement.serving().all(|it| !up.contains(&it)),
         ),
         (Trouble::NoQuorum, reports.lacks_quorum(shard, placement)),
-        (Trouble::QuorumInDoubt, is_in_doubt),
-        (Trouble::UnderReplicated, (1..overview.layout.replicas()).contains(&copies)),
+        (Trouble::QuorumInDoubt, is_quorum_in_doubt),
+        (Trouble::UnderReplicated, (1..overview.layout.replicas()).contains(&copy_count)),
         (Trouble::LostVoters, has_lost_voters),
     ];
     let mut all: Vec<_> = shard_wide
         .into_iter()
         .filter_map(|(trouble, applies)| applies.then_some(trouble))
         .collect();
-    let members = || placement.nodes().filter(|node| !gone.contains(node));
+    let replica_nodes = || placement.nodes().filter(|node| !departed.contains(node));
     let lacks_link = |from, to| reports.condition(from).is_some_and(|it| !it.links.contains(&to));
-    for node in members() {
+    for node in replica_nodes() {
         if !up.contains(&node) {
             all.push(Trouble::Down(node));
             continue;
@@ -122,7 +122,7 @@ fn shard_troubles(
             all.push(Trouble::Loading(node));
         }
         // Visit each pair of nodes once.
-        let others = members().filter(|other| node < *other && up.contains(other));
+        let others = replica_nodes().filter(|other| node < *other && up.contains(other));
         let unlinked = others.filter(|it| lacks_link(node, *it) || lacks_link(*it, node));
         all.extend(unlinked.map(|other| Trouble::Unlinked(node, other)));
     }

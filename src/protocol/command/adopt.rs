@@ -30,7 +30,7 @@ use crate::protocol::model::cell::{Content, Field, Seen, is_reserved};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::number::integer;
-use crate::protocol::model::role::{self, Role, floor};
+use crate::protocol::model::role::{self, Role, superseding_threshold};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::store::{Kind, VisibleKey};
 
@@ -81,13 +81,13 @@ impl Conflict {
 
 /// Applies each key whole or not at all, and answers with one element per key. With `overwrites`, a conflict does not
 /// stop a key from being applied.
-pub(super) fn perform(
+pub(super) fn apply_orphans(
     cx: &mut Execution<'_>,
     keys: &[OrphanedKey<'_>],
     overwrites: bool,
 ) -> Result<Answer, Refused> {
     // Let the reads below see this task's own earlier writes.
-    cx.stage();
+    cx.start_staging();
     let answers = keys.iter().map(|OrphanedKey { key, cells, history }| {
         if is_reserved(key) {
             return Ok(Answer::Nil);
@@ -131,7 +131,7 @@ struct Plan {
 
 impl<'a> MergedOrphans<'a> {
     fn merge(orphans: &'a [(Stamp, Field, Content)], history: Option<&'a History>) -> Self {
-        // The newest `SET` or `DEL` among the orphans supersedes the older orphans. To decide which are older, `floor`
+        // The newest `SET` or `DEL` among the orphans supersedes the older orphans. To decide which are older, `superseding_threshold`
         // returns a cell's own stamp or, for a count, its *start stamp*: the stamp at which its origin began the
         // running total. End markers, which only record that the key expired, are dropped too.
         let whole_key_orphans = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
@@ -140,7 +140,8 @@ impl<'a> MergedOrphans<'a> {
             .iter()
             .filter(|(stamp, field, content)| {
                 role_of(field) != Role::EndMarker
-                    && Some(floor(role_of(field), *stamp, content)) >= whole_key_stamp
+                    && Some(superseding_threshold(role_of(field), *stamp, content))
+                        >= whole_key_stamp
             })
             .collect();
         // If several orphans have the same field, the map `cells` keeps the one that comes last. So sort by stamp, but
@@ -187,7 +188,12 @@ impl<'a> MergedOrphans<'a> {
     /// - The orphans' writers had seen the cell.
     /// - An earlier `Adopt` made the cell from another orphan, which these writers had seen or written. The cell then
     ///   has a new stamp, but its content is older than these orphans.
-    fn stamp_if_unseen(&self, view: VisibleKey<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
+    fn conflicting_stamp(
+        &self,
+        view: VisibleKey<'_>,
+        field: &Field,
+        stamp: Stamp,
+    ) -> Option<Stamp> {
         let writers_saw = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
                 || self.last_seq_by_writer.get(&dot.origin).is_some_and(|last| *last >= dot.seq)
@@ -225,7 +231,7 @@ impl<'a> MergedOrphans<'a> {
             // The key has no version of this count. If the orphan's total includes earlier increments, the cluster may
             // have deleted or merged those. So only a count that began with the orphan's own write is safe.
             None => {
-                !role::is_first_count(content)
+                !role::lacks_start_stamp(content)
                     || view.cell(&Field::whole_key()).is_some_and(is_not_a_number)
             }
         }
@@ -233,22 +239,22 @@ impl<'a> MergedOrphans<'a> {
 
     /// Decides what to write to the key whose current content is `view`, and whether that conflicts with other writes.
     fn plan(&self, view: VisibleKey<'_>) -> Plan {
-        let changes = self
+        let unapplied = self
             .cells
             .iter()
             .filter(|(field, (_, content))| !self.is_applied(view, field, content));
-        let changes: Vec<_> = changes.collect();
+        let unapplied: Vec<_> = unapplied.collect();
         // The key's visible cells, except those that an orphan would only rewrite with the same value.
-        let other_cells = || {
+        let differing_cells = || {
             view.cells().filter(|(field, value, _)| {
                 let orphan = self.cells.get(&canonical_field(field));
                 !orphan
                     .is_some_and(|(_, content)| looks_the_same(field, Some(value), content.value()))
             })
         };
-        let newest_unseen_stamp = || {
-            other_cells()
-                .filter_map(|(field, _, stamp)| self.stamp_if_unseen(view, &field, stamp))
+        let newest_conflicting_stamp = || {
+            differing_cells()
+                .filter_map(|(field, _, stamp)| self.conflicting_stamp(view, &field, stamp))
                 .max()
         };
         let replace_key = |conflict| Plan {
@@ -265,33 +271,36 @@ impl<'a> MergedOrphans<'a> {
             .is_some_and(|dot| self.dots.get(&whole_key_field) == Some(&dot));
         if let Some((stamp, _)) = self.cells.get(&whole_key_field).filter(|_| !is_whole_key_applied)
         {
-            return if changes.is_empty() && other_cells().next().is_none() {
+            return if unapplied.is_empty() && differing_cells().next().is_none() {
                 Plan::default()
             } else {
-                replace_key((newest_unseen_stamp() > Some(*stamp)).then_some(Conflict::Newer))
+                replace_key((newest_conflicting_stamp() > Some(*stamp)).then_some(Conflict::Newer))
             };
         }
         // Any other orphan conflicts with a newer write to its own field. There are two stricter rules: an orphaned TTL
         // conflicts with a newer write to any field, and a count conflicts if it may be counted twice.
-        let unseen_stamp_of = |field: &Field| {
+        let conflicting_stamp_of = |field: &Field| {
             visible_cell(view, field)
-                .and_then(|(_, stamp)| self.stamp_if_unseen(view, field, stamp))
+                .and_then(|(_, stamp)| self.conflicting_stamp(view, field, stamp))
         };
-        let conflict = changes.iter().find_map(|(field, (stamp, content))| match role_of(field) {
-            Role::Deadline => (newest_unseen_stamp() > Some(*stamp)).then_some(Conflict::Newer),
-            // From wire level 23 the orphans have a `History`, and a count gets the precise check.
-            Role::Count if self.seen.is_some() && content.value().is_some() => {
-                Self::may_double_count(view, field, content).then_some(Conflict::Counter)
-            }
-            // Without a `History`, assume that a string which is newer than the count's start stamp includes the count.
-            Role::Count
-                if unseen_stamp_of(&Field::whole_key())
-                    > Some(floor(Role::Count, *stamp, content)) =>
-            {
-                Some(Conflict::Counter)
-            }
-            _ => (unseen_stamp_of(field) > Some(*stamp)).then_some(Conflict::Newer),
-        });
+        let conflict =
+            unapplied.iter().find_map(|(field, (stamp, content))| match role_of(field) {
+                Role::Deadline => {
+                    (newest_conflicting_stamp() > Some(*stamp)).then_some(Conflict::Newer)
+                }
+                // From wire level 23 the orphans have a `History`, and a count gets the precise check.
+                Role::Count if self.seen.is_some() && content.value().is_some() => {
+                    Self::may_double_count(view, field, content).then_some(Conflict::Counter)
+                }
+                // Without a `History`, assume that a string which is newer than the count's start stamp includes the count.
+                Role::Count
+                    if conflicting_stamp_of(&Field::whole_key())
+                        > Some(superseding_threshold(Role::Count, *stamp, content)) =>
+                {
+                    Some(Conflict::Counter)
+                }
+                _ => (conflicting_stamp_of(field) > Some(*stamp)).then_some(Conflict::Newer),
+            });
         if view.kind().zip(self.kind).is_some_and(|(current, orphaned)| current != orphaned) {
             // The key has another type than the orphans, so they must replace it. That is no conflict if their writer
             // emptied the key first, for example by removing every member of a set before it created a hash there. Each
@@ -301,14 +310,14 @@ impl<'a> MergedOrphans<'a> {
             });
             return replace_key(if is_emptied { conflict } else { Some(Conflict::OtherType) });
         }
-        let fields = changes.into_iter().map(|(field, _)| field.clone()).collect();
+        let fields = unapplied.into_iter().map(|(field, _)| field.clone()).collect();
         Plan { replaces_key: false, fields, conflict }
     }
 
     /// Carries out `plan`. Writes values before removals: otherwise the key could look empty in between, and would lose
     /// its TTL.
     ///
-    /// Each new cell records the dot of its orphan as its source (`with_source`), by which a later `Adopt` recognizes
+    /// Each new cell records the dot of its orphan as its source (`with_source_orphan`), by which a later `Adopt` recognizes
     /// the orphan as applied.
     fn write(&self, cx: &mut Execution<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
         if plan.replaces_key {
@@ -316,13 +325,13 @@ impl<'a> MergedOrphans<'a> {
             let content =
                 whole_key_orphan.map_or(Content::Tombstone, |(_, content)| (*content).clone());
             let source = self.dots.get(&Field::whole_key()).copied();
-            cx.with_source(source, |cx| cx.put(key, Field::whole_key(), content));
+            cx.with_source_orphan(source, |cx| cx.put(key, Field::whole_key(), content));
         } else if self.kind.is_some() {
             // The orphans may create the key. If it is absent or expired, first make sure that no expired content or
             // old TTL returns with them. The cell that does this gets the oldest orphan as its source.
             let oldest = self.cells.iter().min_by_key(|(_, (stamp, _))| *stamp);
             let source = oldest.and_then(|(field, _)| self.dots.get(field).copied());
-            cx.with_source(source, |cx| cx.prepare_new_key(key));
+            cx.with_source_orphan(source, |cx| cx.prepare_new_key(key));
         }
         let cells = plan.fields.iter().filter_map(|field| Some((field, self.cells.get(field)?.1)));
         let elements =
@@ -332,14 +341,16 @@ impl<'a> MergedOrphans<'a> {
         let removals = removals.into_iter().filter(|_| !plan.replaces_key);
         for (field, content) in values.into_iter().chain(removals) {
             let source = self.dots.get(field).copied();
-            cx.with_source(source, |cx| write_element(cx, key, field, content, source.is_some()))?;
+            cx.with_source_orphan(source, |cx| {
+                write_element(cx, key, field, content, source.is_some())
+            })?;
         }
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
             Some(Some(value)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(value)),
             // The orphan removes the TTL, as `PERSIST` or emptying the key does. Despite its name, this call only
             // removes the TTL.
-            Some(None) => cx.on_key_emptied(key),
+            Some(None) => cx.remove_any_ttl(key),
             _ => {}
         }
         Ok(())
@@ -371,12 +382,14 @@ fn write_element(
         (None, Some(value)) if role_of(field) == Role::Count => {
             // If the field has a merged count, overwriting it would lose other origins' increments. So add the orphan
             // to it.
-            let merged =
+            let merged_count =
                 cx.read(key, |view| view.cell(field).map(|(value, _)| Content::from(value)));
-            let merged = merged.filter(|count| has_history && role::is_merged_count(count));
-            let others = merged.as_ref().and_then(Content::value).map_or(0, role::count_sum);
-            let sum = role::count_sum(value).saturating_add(others);
-            cx.put(key, field.clone(), role::count_value(sum, None));
+            let merged_count =
+                merged_count.filter(|count| has_history && role::is_merged_count(count));
+            let others_total =
+                merged_count.as_ref().and_then(Content::value).map_or(0, role::count_total);
+            let total = role::count_total(value).saturating_add(others_total);
+            cx.put(key, field.clone(), role::count_value(total, None));
         }
         (None, _) => cx.put(key, field.clone(), content.clone()),
     }
@@ -403,7 +416,8 @@ fn kind_of(field: &Field) -> Option<Kind> {
 
 /// Returns the set member that the field belongs to, if any.
 fn member_of(field: &Field) -> Option<&[u8]> {
-    let (member, _) = role::member(field.as_bytes()).filter(|_| role_of(field) == Role::Set)?;
+    let (member, _) =
+        role::split_set_field(field.as_bytes()).filter(|_| role_of(field) == Role::Set)?;
     Some(member)
 }
 
@@ -418,14 +432,14 @@ fn visible_cell<'a>(view: VisibleKey<'a>, field: &Field) -> Option<(&'a [u8], St
     if role_of(field) != Role::Set {
         return view.cell(field);
     }
-    let adds = view.adds(role::set_prefix_of(field.as_bytes()));
+    let adds = view.add_dots(role::set_prefix_of(field.as_bytes()));
     adds.filter_map(|(add, _)| view.cell(&add)).max_by_key(|(_, stamp)| *stamp)
 }
 
 /// Whether two contents of a field look the same to a client.
 fn looks_the_same(field: &Field, one: Option<&[u8]>, other: Option<&[u8]>) -> bool {
     match role_of(field) {
-        Role::Count => one.map(role::count_sum) == other.map(role::count_sum),
+        Role::Count => one.map(role::count_total) == other.map(role::count_total),
         _ => one == other,
     }
 }

@@ -34,14 +34,15 @@ const HINT_EVENTS: &[(&str, char)] = &[
 /// Attaches a hint to a cell: `value_event` if the cell has a value, and otherwise `tombstone_event`. Attaches none if
 /// that name is empty or is the cell's default event.
 #[inline]
-pub(crate) fn hint(cell: &mut CellWrite, value_event: &str, tombstone_event: &str) {
+pub(crate) fn attach_hint(cell: &mut CellWrite, value_event: &str, tombstone_event: &str) {
     let name = if cell.content.value().is_some() { value_event } else { tombstone_event };
     if name.is_empty()
-        || Change::of(&cell.field, &cell.content).is_some_and(|default| default.name == name)
+        || Change::default_for(&cell.field, &cell.content)
+            .is_some_and(|default| default.name == name)
     {
         return;
     }
-    let code = HINT_EVENTS.iter().position(|(known, _)| *known == name);
+    let code = HINT_EVENTS.iter().position(|(event, _)| *event == name);
     debug_assert!(code.is_some(), "the event {name} has no code");
     // The hint travels as a special entry in the cell's causal context.
     code.into_iter().for_each(|code| cell.seen.insert_event(code as u64));
@@ -65,9 +66,9 @@ impl Change {
     /// The key has expired, by the clock of the node that reports the event.
     pub const EXPIRED: Self = Self { name: "expired", class: 'x' };
 
-    /// Returns the event of a cell that arrived with the hint code `hint`. `is_last_cell_of_key` is false if the
+    /// Returns the event of a cell that arrived with the hint code `attach_hint`. `is_last_cell_of_key` is false if the
     /// write's next cell belongs to the same key.
-    pub(crate) fn hinted(
+    pub(crate) fn from_hint(
         hint: Option<u64>,
         field: &Field,
         content: &Content,
@@ -75,7 +76,7 @@ impl Change {
     ) -> Option<Self> {
         match hint.and_then(|code| HINT_EVENTS.get(usize::try_from(code).ok()?)) {
             Some((REPLACED, _)) if !is_last_cell_of_key => Some(Self::SILENT),
-            Some((REPLACED, _)) | None => Self::of(field, content),
+            Some((REPLACED, _)) | None => Self::default_for(field, content),
             Some(&(name, class)) => Some(Self { name, class }),
         }
     }
@@ -89,10 +90,10 @@ impl Change {
     pub(crate) const SILENT: Self = Self { name: REPLACED, class: 'g' };
 
     /// Returns the default event for writing `content` to `field`, or `None` for a cell that is internal.
-    pub(crate) fn of(field: &Field, content: &Content) -> Option<Self> {
+    pub(crate) fn default_for(field: &Field, content: &Content) -> Option<Self> {
         let bytes = field.as_bytes();
-        let is_value = content.value().is_some();
-        let (name, class) = match (field.is_whole_key(), Role::of(bytes), is_value) {
+        let has_value = content.value().is_some();
+        let (name, class) = match (field.is_whole_key(), Role::of(bytes), has_value) {
             (true, _, true) => ("set", '$'),
             (true, _, false) => return Some(Self::DELETED),
             (_, Role::Count, true) => ("incrby", '$'),
@@ -103,8 +104,8 @@ impl Change {
             (_, Role::Set, true) => ("sadd", 's'),
             (_, Role::Set, false) => ("srem", 's'),
             // `LPUSH` gives a new list's elements negative position numbers, and counts down from there.
-            (_, Role::List, true) => match role::place(bytes) {
-                Some(place) if place.number < 0 => ("lpush", 'l'),
+            (_, Role::List, true) => match role::list_position(bytes) {
+                Some(position) if position.number < 0 => ("lpush", 'l'),
                 _ => ("rpush", 'l'),
             },
             (_, Role::List, false) => ("lrem", 'l'),
@@ -136,17 +137,17 @@ impl Told {
         let role = if field.is_whole_key() { Role::Other } else { Role::of(bytes) };
         let name = match role {
             Role::Hash | Role::Sorted => Some(role::name(bytes)),
-            Role::Set => role::member(bytes).map(|(member, _)| member),
+            Role::Set => role::split_set_field(bytes).map(|(member, _)| member),
             Role::Deadline | Role::EndMarker | Role::Count | Role::List | Role::Other => None,
         };
         let value = content.value().and_then(|value| match role {
             Role::Set => None,
             Role::Deadline => Some(role::deadline(value).to_string().into_bytes()),
-            Role::Count => Some(role::count_sum(value).to_string().into_bytes()),
+            Role::Count => Some(role::count_total(value).to_string().into_bytes()),
             Role::Sorted => Some(role::score(value).to_string().into_bytes()),
             Role::EndMarker | Role::Hash | Role::List | Role::Other => Some(value.to_vec()),
         });
-        let change = Change::of(field, content).map_or("none", |change| change.name);
+        let change = Change::default_for(field, content).map_or("none", |change| change.name);
         Self { change, name: name.map(<[u8]>::to_vec), value }
     }
 }

@@ -48,7 +48,7 @@ impl Flush {
             .map(|database| (database, cx.with_database(database, |cx| cx.key_count())));
         let non_empty: Vec<_> = sizes.filter(|(_, keys)| *keys > 0).collect();
         let keys: usize = non_empty.iter().map(|(_, keys)| keys).sum();
-        let is_in_transaction_or_script = cx.is_staged();
+        let is_in_transaction_or_script = cx.is_staging();
         if keys > AT_ONCE_MAX && cx.mode() == Mode::Strong && !is_in_transaction_or_script {
             for (database, _) in non_empty {
                 cx.put_stored(MARKS_KEY, mark_field(database), Content::from(&b""[..]), None);
@@ -71,7 +71,9 @@ pub(super) fn sweep(cx: &mut Execution<'_>, stored: &[Argument<'_>]) -> Answer {
         cx.put_stored(key, Field::whole_key(), Content::Tombstone, None);
     }
     if stored.is_empty() {
-        for (database, _) in store.unswept(now).filter(|(_, hidden_keys)| *hidden_keys == 0) {
+        for (database, _) in
+            store.counts_awaiting_sweep(now).filter(|(_, hidden_keys)| *hidden_keys == 0)
+        {
             cx.put_stored(MARKS_KEY, mark_field(database), Content::Tombstone, None);
         }
     }
@@ -84,15 +86,16 @@ pub(crate) fn remainder(store: &Store, now: WallTime) -> [Vec<CellWrite>; 2] {
     let tombstone =
         |key, field| CellWrite { key, field, content: Content::Tombstone, seen: Seen::default() };
     // A slot here is an index into the store's table of keys.
-    let slots = if store.is_flushing() { store.slots() } else { 0 };
-    let mut keys: Vec<_> = (0..slots).filter_map(|slot| store.unswept_in(slot, now)).collect();
+    let slots = if store.is_flushing() { store.key_id_count() } else { 0 };
+    let mut keys: Vec<_> =
+        (0..slots).filter_map(|slot| store.key_awaiting_sweep(slot, now)).collect();
     // The order of the slots differs between replicas, so sort the keys: all replicas must write the same cells under
     // the same dots.
     keys.sort_unstable();
     [
         keys.into_iter().map(|(key, _)| tombstone(key, Field::whole_key())).collect(),
         store
-            .unswept(now)
+            .counts_awaiting_sweep(now)
             .map(|(database, _)| tombstone(Key::from(MARKS_KEY), mark_field(database)))
             .collect(),
     ]

@@ -127,7 +127,7 @@ impl<'a> Step<'a> {
     pub(crate) fn is_write(&self) -> bool {
         self.any(|step| match step {
             Self::Operation(operation) => operation.is_write(),
-            Self::Command(arguments) => arguments.has(Flags::WRITE),
+            Self::Command(arguments) => arguments.has_flags(Flags::WRITE),
             Self::Script(invocation) => !invocation.is_read_only,
             Self::Flush { .. } | Self::Sweep(_) | Self::Evict { .. } | Self::Adopt { .. } => true,
             Self::Select(_) | Self::Batch { .. } | Self::Wait(_) => false,
@@ -139,7 +139,7 @@ impl<'a> Step<'a> {
     pub(crate) fn may_grow(&self) -> bool {
         self.any(|step| match step {
             Self::Operation(operation) => operation.may_grow(),
-            Self::Command(arguments) => arguments.has(Flags::DENYOOM),
+            Self::Command(arguments) => arguments.has_flags(Flags::DENYOOM),
             step => matches!(step, Self::Adopt { .. }),
         })
     }
@@ -147,7 +147,7 @@ impl<'a> Step<'a> {
     /// Whether the step is refused while disk space is low. This includes a script that may write, unless it has the
     /// flag `allow-oom`. The memory limit is checked only at a script's first write. That would not work for disk
     /// space, because the script may run at another replica than the one whose disk is full.
-    pub(crate) fn needs_space(&self) -> bool {
+    pub(crate) fn needs_disk_space(&self) -> bool {
         self.may_grow()
         || self.any(|step| {
         matches!(step, Self::Script(script) if !script.is_read_only && !script.allows_oom)
@@ -205,7 +205,7 @@ impl<'a> Step<'a> {
     pub(crate) fn needs_whole_store(&self) -> bool {
         match self {
             Self::Operation(operation) => operation.needs_whole_store(),
-            Self::Command(arguments) => arguments.has(Flags::ANY_KEYS),
+            Self::Command(arguments) => arguments.has_flags(Flags::ANY_KEYS),
             _ => true,
         }
     }
@@ -226,14 +226,14 @@ impl<'a> Step<'a> {
     /// With `decides_locally` (`--conditional-writes local`), only stream writes are refused. The commands inside a
     /// `Step::Batch` or script are not checked here, but one by one when they run.
     #[inline]
-    pub(crate) fn refusal(
+    pub(crate) fn refusal_text(
         &self,
         decides_locally: bool,
         describe_command: impl FnOnce() -> String,
     ) -> Option<String> {
         match self {
-            Self::Command(arguments) if arguments.has(Flags::STRONG) => {
-                Some(direct::needs_strong(&describe_command()))
+            Self::Command(arguments) if arguments.has_flags(Flags::STRONG) => {
+                Some(direct::needs_strong_error(&describe_command()))
             }
             _ if decides_locally => None,
             Self::Command(arguments) => Some(arguments.needs_order()?.refusal(&describe_command())),
@@ -271,13 +271,13 @@ impl<'a> Step<'a> {
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
         if cx.mode() == Mode::Eventual
             && let Some(text) =
-                self.refusal(cx.context.decides_locally, || "this command".to_owned())
+                self.refusal_text(cx.context.decides_locally, || "this command".to_owned())
         {
             // An operation has a typed refusal. Other steps return the text as an error reply (`Misread`).
-            let why =
+            let reason =
                 if let Self::Operation(operation) = self { operation.needs_order() } else { None };
-            return match why {
-                Some(why) => Refused::NeedsOrder(why).into(),
+            return match reason {
+                Some(reason) => Refused::NeedsOrder(reason).into(),
                 None => Answer::Misread(text.into_bytes()),
             };
         }
@@ -301,14 +301,14 @@ impl<'a> Step<'a> {
             }
             Self::Batch { watched, steps } => {
                 let is_unchanged =
-                    |(database, key, version): &(Database, Argument<'_>, Version)| {
-                        cx.with_database(*database, |cx| cx.version(key)) == *version
+                    |(database, key, watch_hash): &(Database, Argument<'_>, Version)| {
+                        cx.with_database(*database, |cx| cx.watch_hash(key)) == *watch_hash
                     };
                 if !watched.iter().all(is_unchanged) {
                     return Answer::NilArray;
                 }
                 // Let each step read the writes of the earlier ones.
-                cx.stage();
+                cx.start_staging();
                 let steps = steps.iter().map(|step| {
                     let operation =
                         if let Self::Operation(operation) = step { Some(operation) } else { None };
@@ -318,7 +318,7 @@ impl<'a> Step<'a> {
             }
             Self::Wait(_) => Refused::Syntax.into(),
             Self::Adopt { keys, overwrites } => {
-                adopt::perform(cx, keys, *overwrites).unwrap_or_else(Answer::Refused)
+                adopt::apply_orphans(cx, keys, *overwrites).unwrap_or_else(Answer::Refused)
             }
         }
     }
@@ -354,7 +354,7 @@ impl<'a> Task<'a> {
     }
 
     /// Returns the scope of the flush, if the task is `FLUSHALL` or `FLUSHDB`.
-    pub(crate) fn flush(&self) -> Option<Flush> {
+    pub(crate) fn flush_scope(&self) -> Option<Flush> {
         match &self.step {
             Step::Operation(Operation::Keys(Keys::Flush)) | Step::Flush { is_all: true } => {
                 Some(Flush::All)
@@ -381,7 +381,7 @@ impl<'a> Task<'a> {
     /// Returns the stored names that the task's keys have in the database of its context.
     pub(crate) fn stored_keys(&self) -> impl Iterator<Item = Cow<'a, [u8]>> + use<'a> {
         let database = self.context.database;
-        self.step.keys().into_iter().map(move |key| database.stored(key.0))
+        self.step.keys().into_iter().map(move |key| database.stored_key(key.0))
     }
 
     /// Encodes the task for a log entry or another node. `is_out_of_memory` says whether this node is at its memory
@@ -411,8 +411,8 @@ impl<'a> Task<'a> {
     }
 
     /// Whether an encoded task is refused while disk space is short.
-    pub(crate) fn needs_space(bytes: &'a [u8]) -> bool {
-        Self::decode(bytes).is_ok_and(|task| task.step.needs_space())
+    pub(crate) fn needs_disk_space(bytes: &'a [u8]) -> bool {
+        Self::decode(bytes).is_ok_and(|task| task.step.needs_disk_space())
     }
 
     /// Whether an encoded task is more than a plain operation.
@@ -448,14 +448,14 @@ impl<'a> Task<'a> {
     ) -> TaskResult {
         let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin.into());
         cx.context = Context { is_full: is_out_of_memory || self.context.is_full, ..self.context };
-        cx.hint_events();
+        cx.enable_event_hints();
         self.perform_and_finish(cx)
     }
 
     /// Executes a read without the shard's lock. Returns `None` if the task writes or needs more than the keys that it
-    /// names. If the read would touch too much data, `limit` records that, and the result must be discarded.
+    /// names. If the read would touch too much data, `read_limit` records that, and the result must be discarded.
     #[inline]
-    pub(crate) fn read(
+    pub(crate) fn read_unlocked(
         &self,
         reader: &Reader,
         limit: &Limit,
@@ -472,7 +472,7 @@ impl<'a> Task<'a> {
             Step::Command(arguments) => arguments.extent(),
             _ => Extent::Whole(0),
         };
-        cx.limit = limit.is_on().then(|| (limit, extent()));
+        cx.read_limit = limit.is_on().then(|| (limit, extent()));
         Some(self.perform_and_finish(cx))
     }
 
@@ -488,7 +488,7 @@ impl<'a> Task<'a> {
             Execution::new(store.reader(), Some(store), moment, Mode::Strong, Origin(0).into());
         // No other replica has to reproduce the result, so the latest level is safe.
         cx.context = Context { level: Some(LEVEL_MAX), ..self.context };
-        cx.hint_events();
+        cx.enable_event_hints();
         self.perform_and_finish(cx)
     }
 
@@ -496,7 +496,7 @@ impl<'a> Task<'a> {
     #[inline]
     fn perform_and_finish(&self, mut cx: Execution<'_>) -> TaskResult {
         let answer = self.step.perform(&mut cx);
-        let (effects, work) = (std::mem::take(&mut cx.effects), cx.work);
+        let (effects, work) = (std::mem::take(&mut cx.effects), cx.script_work);
         let (cells, answer) = cx.finish(answer);
         let has_effects = effects != Effects::default() && !matches!(answer, Answer::Refused(_));
         TaskResult { cells, answer, effects: has_effects.then(|| Box::new(effects)), work }
@@ -505,11 +505,11 @@ impl<'a> Task<'a> {
 
 /// Deletes the keys with these stored names, or with `is_volatile` those of them that have a TTL. Answers with the
 /// number deleted.
-fn evict(cx: &mut Execution<'_>, stored: &[Argument<'_>], is_volatile: bool) -> Answer {
-    let mut stored = stored.to_vec();
-    stored.sort_unstable();
-    stored.dedup();
-    let removed = stored.iter().filter(|key| {
+fn evict(cx: &mut Execution<'_>, stored_names: &[Argument<'_>], is_volatile: bool) -> Answer {
+    let mut stored_names = stored_names.to_vec();
+    stored_names.sort_unstable();
+    stored_names.dedup();
+    let removed = stored_names.iter().filter(|key| {
         let (database, name) = Database::split(key);
         cx.with_database(database, |cx| {
             (!is_volatile || cx.read(name, |view| view.deadline().is_some())) && cx.delete(name)

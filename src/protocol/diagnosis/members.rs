@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Finding, Service, Step, is_or_are};
+use super::{Action, Finding, Service, is_or_are};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
@@ -11,12 +11,12 @@ use crate::protocol::wire::member::State;
 use crate::text::{counted, printable, short_id, with_id};
 
 /// The most members that a sentence names.
-const NAMED_MAX: usize = 5;
+const LISTED_NAMES_MAX: usize = 5;
 
-/// A peer is not in sync if its last digest is younger than `LAG_TIME` and lacked at least this many writes. Under
+/// A peer is not in sync if its last digest is younger than `DIGEST_AGE_MAX` and lacked at least this many writes. Under
 /// load, a few are always in flight.
-const LAG_WRITES: u64 = 1_000;
-const LAG_TIME: Duration = Duration::from_secs(3);
+const LAGGING_WRITES_MIN: u64 = 1_000;
+const DIGEST_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// One node's view of the members at the time of a diagnosis.
 pub(super) struct Members {
@@ -31,7 +31,7 @@ pub(super) struct Members {
     /// Whether a linked peer may lack writes until the next round, because eager pushes are off in eventual mode.
     pub(super) awaits_round: bool,
     /// The linked peers that belong to a separate cluster.
-    separate: Vec<NodeId>,
+    split_peers: Vec<NodeId>,
 }
 
 impl Members {
@@ -44,12 +44,12 @@ impl Members {
         let syncing = peers().filter(|peer| !home.is_open_to(*peer)).collect();
         let mut names =
             BTreeMap::from_iter(home.members().map(|(node, member)| (node, member.name.clone())));
-        let mut separate = Vec::new();
+        let mut split_peers = Vec::new();
         for (node, name) in home.separate_peers() {
             names.extend(name.map(|name| (node, name)));
-            separate.push(node);
+            split_peers.push(node);
         }
-        let mut members = Self { names, up, absent, syncing, awaits_round: false, separate };
+        let mut members = Self { names, up, absent, syncing, awaits_round: false, split_peers };
         members.add_lag(home, now);
         members
     }
@@ -60,7 +60,7 @@ impl Members {
         let needs_rounds = !replica.config().eager && !replica.is_strong_mode();
         for peer in replica.peers() {
             let lags = replica.lag(peer).is_some_and(|(writes, reported_at)| {
-                writes >= LAG_WRITES && now.since(reported_at) < LAG_TIME
+                writes >= LAGGING_WRITES_MIN && now.since(reported_at) < DIGEST_AGE_MAX
             });
             if (lags || delta_sender == Some(peer)) && !self.syncing.contains(&peer) {
                 self.syncing.push(peer);
@@ -72,13 +72,13 @@ impl Members {
     /// Returns a finding that names the linked peers of another cluster, if there are any.
     pub(super) fn split_finding(&self) -> Option<Finding> {
         let (names, verb) =
-            (self.format_list(&self.separate, "and"), is_or_are(self.separate.len()));
-        (!self.separate.is_empty()).then(|| Finding {
+            (self.format_list(&self.split_peers, "and"), is_or_are(self.split_peers.len()));
+        (!self.split_peers.is_empty()).then(|| Finding {
             service: Service::Degraded,
             description: format!(
                 "{names} {verb} in a separate cluster, which never merges with this one"
             ),
-            step: Some(Step::Reunite),
+            action: Some(Action::Reunite),
         })
     }
 
@@ -88,23 +88,23 @@ impl Members {
 
     /// Returns the service level, situation and step for a node without any finding. `mode` is a phrase such as "strong
     /// mode".
-    pub(super) fn summary(&self, mode: &str) -> (Service, String, Option<Step>) {
-        let (linked, absent) = (self.up.len() - 1, self.absent.len());
+    pub(super) fn summary(&self, mode: &str) -> (Service, String, Option<Action>) {
+        let (linked_count, absent_count) = (self.up.len() - 1, self.absent.len());
         let relation = if self.awaits_round { "Linked" } else { "In sync" };
-        let headline = match (linked, absent) {
+        let headline = match (linked_count, absent_count) {
             (0, _) => "Serving alone".to_owned(),
             _ if !self.syncing.is_empty() => {
                 format!("Syncing with {}", self.format_list(&self.syncing, "and"))
             }
-            (_, 0) => format!("{relation} with {}", counted(linked, "peer")),
-            _ => format!("{relation} with {linked} of {} peers", linked + absent),
+            (_, 0) => format!("{relation} with {}", counted(linked_count, "peer")),
+            _ => format!("{relation} with {linked_count} of {} peers", linked_count + absent_count),
         };
-        if absent == 0 {
+        if absent_count == 0 {
             let caveat =
                 if self.awaits_round { ": recent writes may wait for a round" } else { "" };
             return (Service::Normal, format!("{headline}, {mode}{caveat}"), None);
         }
-        let (names, verb) = (self.format_list(&self.absent, "and"), is_or_are(absent));
+        let (names, verb) = (self.format_list(&self.absent, "and"), is_or_are(absent_count));
         (Service::Degraded, format!("{headline}, {mode}: {names} {verb} unreachable"), None)
     }
 
@@ -120,8 +120,8 @@ impl Members {
     pub(super) fn format_list(&self, nodes: &[NodeId], conjunction: &str) -> String {
         let mut names = Vec::from_iter(nodes.iter().map(|node| self.name(*node)));
         names.sort();
-        if names.len() > NAMED_MAX {
-            let rest = names.split_off(NAMED_MAX - 1);
+        if names.len() > LISTED_NAMES_MAX {
+            let rest = names.split_off(LISTED_NAMES_MAX - 1);
             names.push(format!("{} others", rest.len()));
         }
         match names.split_last() {

@@ -2,7 +2,7 @@
 //!
 //! `status`, the log, errors, `/ready`, `doctor` and the dashboard all show this [`Diagnosis`]. A *finding* is one
 //! problem. `replica` looks for findings in one replica, `shards` in the placement table of a partitioned cluster, and
-//! [`Diagnoser`] reports the most serious one. The advice is a [`Step`] rather than text, so that a test can follow it.
+//! [`Diagnoser`] reports the most serious one. The advice is a [`Action`] rather than text, so that a test can follow it.
 
 mod members;
 mod replica;
@@ -36,7 +36,7 @@ pub(crate) enum Service {
 
 /// What an operator should do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Step {
+pub(crate) enum Action {
     /// Start the given number of these members, or repair the network to them. A node cannot tell which is needed.
     Start(usize, Vec<NodeId>),
     /// Start the given number of nodes that are not members yet.
@@ -55,7 +55,7 @@ pub(crate) struct Diagnosis {
     pub(crate) service: Service,
     /// A sentence with the facts.
     pub(crate) situation: String,
-    pub(crate) step: Option<Step>,
+    pub(crate) action: Option<Action>,
     /// The step as a sentence, or empty.
     pub(crate) advice: String,
     /// The situation without the parts that change with every write, such as the wait for a round.
@@ -67,7 +67,7 @@ pub(crate) struct Diagnosis {
 struct Finding {
     service: Service,
     description: String,
-    step: Option<Step>,
+    action: Option<Action>,
 }
 
 /// Collects the facts about a node. Each call needs only one replica's lock.
@@ -77,19 +77,19 @@ pub(crate) struct Diagnoser {
     /// `None` while the shards switch.
     mode: Option<Mode>,
     /// How many shards a partitioned cluster has, or 0 if the cluster is not partitioned.
-    shards: usize,
+    shard_count: usize,
     /// Each finding with its shard, or with `None` if it concerns the whole node.
     findings: Vec<(Option<ShardId>, Finding)>,
     /// A warning that is appended to the advice while the node waits for strong mode to begin: continuing without the
     /// absent members could split the cluster.
-    caution: Option<&'static str>,
+    split_warning: Option<&'static str>,
 }
 
 impl Diagnoser {
     /// Starts a diagnosis from the home replica and, in a partitioned cluster, the `overview` of the placement table.
     pub(crate) fn new(home: &Shard, overview: Option<&Overview>, now: Time) -> Self {
         let members = Members::from_home(home, now);
-        let (mode, shards, mut findings) = match overview {
+        let (mode, shard_count, mut findings) = match overview {
             Some(overview) => (
                 overview.mode(),
                 overview.layout.shards(),
@@ -101,8 +101,8 @@ impl Diagnoser {
             }
         };
         findings.splice(..0, members.split_finding().map(|finding| (None, finding)));
-        let caution = home.split_warning().filter(|_| home.awaits_strong());
-        Self { members, now, mode, shards, findings, caution }
+        let split_warning = home.split_warning().filter(|_| home.awaits_strong());
+        Self { members, now, mode, shard_count, findings, split_warning }
     }
 
     /// Adds a replica that serves a shard of a partitioned cluster. Its finding replaces the one that was derived from
@@ -119,21 +119,23 @@ impl Diagnoser {
     /// in "reads: the disk failed".
     pub(crate) fn conclude(mut self, disk_restriction: Option<&str>) -> Diagnosis {
         let mode = self.mode.map_or("switching the mode".to_owned(), |mode| format!("{mode} mode"));
-        let (service, situation, step) = match (self.worst_finding(), disk_restriction) {
+        let (service, situation, action) = match (self.worst_finding(), disk_restriction) {
             (Some((scope, finding)), _) if finding.service >= Service::Waiting => {
                 let yet = if finding.service == Service::Waiting { " yet" } else { "" };
                 (
                     finding.service,
                     format!("Not serving{scope}{yet}: {}", finding.description),
-                    finding.step,
+                    finding.action,
                 )
             }
             (_, Some(disk_restriction)) => {
                 (Service::Blocked, format!("Serving only {disk_restriction}"), None)
             }
-            (Some((_, finding)), None) => {
-                (finding.service, format!("Serving, {mode}: {}", finding.description), finding.step)
-            }
+            (Some((_, finding)), None) => (
+                finding.service,
+                format!("Serving, {mode}: {}", finding.description),
+                finding.action,
+            ),
             (None, None) => self.members.summary(&mode),
         };
         let is_summary = self.findings.is_empty() && disk_restriction.is_none();
@@ -149,14 +151,14 @@ impl Diagnoser {
             Some(_) => situation.replace(|it: char| it.is_ascii_digit(), ""),
             None => situation.clone(),
         };
-        let advice = match (step.as_ref().map(|step| self.advice(step)), self.caution) {
-            (Some(advice), Some(caution)) => format!("{advice} {caution}."),
+        let advice = match (action.as_ref().map(|action| self.advice(action)), self.split_warning) {
+            (Some(advice), Some(split_warning)) => format!("{advice} {split_warning}."),
             (advice, _) => advice.unwrap_or_default(),
         };
         Diagnosis {
             service,
             situation: format!("{}.", situation.trim_end_matches('.')),
-            step,
+            action,
             advice,
             stable_situation,
         }
@@ -170,49 +172,49 @@ impl Diagnoser {
         let (shard, mut finding) = worst[0].clone();
         let scope = match (shard, worst.len()) {
             (None, _) => return Some((String::new(), finding)),
-            (Some(_), count) if count == self.shards => String::new(),
+            (Some(_), count) if count == self.shard_count => String::new(),
             (Some(shard), 1) => format!(" shard {shard}"),
-            (Some(_), count) => format!(" {count} of {} shards", self.shards),
+            (Some(_), count) => format!(" {count} of {} shards", self.shard_count),
         };
         // The findings give different advice. Starting just enough members for one shard may not help the others, so
         // advise starting every member that any of them names.
-        if worst.iter().any(|(_, other)| other.step != finding.step) {
-            let absent = worst.iter().flat_map(|(_, other)| match &other.step {
-                Some(Step::Start(_, nodes)) => nodes.as_slice(),
+        if worst.iter().any(|(_, other)| other.action != finding.action) {
+            let absent = worst.iter().flat_map(|(_, other)| match &other.action {
+                Some(Action::Start(_, nodes)) => nodes.as_slice(),
                 _ => &[],
             });
             let mut absent = Vec::from_iter(absent.copied());
             absent.sort_unstable();
             absent.dedup();
-            finding.step = Step::start(absent.len(), absent).or(finding.step);
+            finding.action = Action::start(absent.len(), absent).or(finding.action);
             finding.description = format!("in shard {}, {}", shard?, finding.description);
         }
         Some((scope, finding))
     }
 
-    fn advice(&self, step: &Step) -> String {
-        match step {
-            Step::Start(count, nodes) => {
+    fn advice(&self, action: &Action) -> String {
+        match action {
+            Action::Start(count, nodes) => {
                 let names = self.members.format_choice(*count, nodes);
                 match self.members.up.len() {
                     1 => format!("Check this node's network, or start {names}."),
                     _ => format!("Start or reconnect {names}."),
                 }
             }
-            Step::Add(count) => format!("Start {}.", counted(*count, "more node")),
-            Step::Restart(count, nodes, to) => format!(
+            Action::Add(count) => format!("Start {}.", counted(*count, "more node")),
+            Action::Restart(count, nodes, to) => format!(
                 "Restart {} with `--consistency {to}`, or run `quorumor mode {to}`.",
                 self.members.format_choice(*count, nodes)
             ),
-            Step::Reunite => "To reunite them, run `quorumor backup FILE` on the side that you give up, and stop its \
+            Action::Reunite => "To reunite them, run `quorumor backup FILE` on the side that you give up, and stop its \
                 nodes. Start each with a new --data directory and `--join CODE`, then run `quorumor restore FILE --as-new`."
                 .to_owned(),
-            Step::Other(advice) => format!("{advice}."),
+            Action::Other(advice) => format!("{advice}."),
         }
     }
 }
 
-impl Step {
+impl Action {
     /// Returns the advice to start `count` of `nodes`, or `None` if there is no node to start.
     fn start(count: usize, mut nodes: Vec<NodeId>) -> Option<Self> {
         nodes.sort_unstable();
@@ -222,39 +224,56 @@ impl Step {
 
 impl Finding {
     fn waiting(description: impl Into<String>) -> Self {
-        Self { service: Service::Waiting, description: description.into(), step: None }
+        Self { service: Service::Waiting, description: description.into(), action: None }
     }
 
-    fn blocked(description: impl Into<String>, step: Option<Step>) -> Self {
-        Self { service: Service::Blocked, description: description.into(), step }
+    fn blocked(description: impl Into<String>, action: Option<Action>) -> Self {
+        Self { service: Service::Blocked, description: description.into(), action }
     }
 
-    /// Reports that `needed` of `all` nodes must be reachable, and that those in `absent` are not. `noun` names such a
+    /// Reports that `needed_count` of `total_count` nodes must be reachable, and that those in `absent` are not. `noun` names such a
     /// node, as in "voter".
-    fn too_few_reachable(noun: &str, all: usize, needed: usize, absent: Vec<NodeId>) -> Self {
-        let up = all.saturating_sub(absent.len());
-        let description = format!("{up} of {} {} reachable", counted(all, noun), is_or_are(up));
-        Self::blocked(description, Step::start(needed.saturating_sub(up), absent))
+    fn too_few_reachable(
+        noun: &str,
+        total_count: usize,
+        needed_count: usize,
+        absent: Vec<NodeId>,
+    ) -> Self {
+        let up_count = total_count.saturating_sub(absent.len());
+        let description = format!(
+            "{up_count} of {} {} reachable",
+            counted(total_count, noun),
+            is_or_are(up_count)
+        );
+        Self::blocked(description, Action::start(needed_count.saturating_sub(up_count), absent))
     }
 
-    /// Reports that `what` needs `missing` nodes in addition to the `up` reachable ones.
-    fn too_few_nodes(what: &str, up: usize, missing: usize) -> Self {
-        let description =
-            format!("{what} needs {} nodes, and {up} {} reachable", up + missing, is_or_are(up));
-        Self::blocked(description, Some(Step::Add(missing)))
+    /// Reports that `what` needs `missing_count` nodes in addition to the `up_count` reachable ones.
+    fn too_few_nodes(what: &str, up_count: usize, missing_count: usize) -> Self {
+        let description = format!(
+            "{what} needs {} nodes, and {up_count} {} reachable",
+            up_count + missing_count,
+            is_or_are(up_count)
+        );
+        Self::blocked(description, Some(Action::Add(missing_count)))
     }
 
-    /// Reports that `restarted` members have restarted with `--consistency` changed to `to`, and that `missing` of the
+    /// Reports that `restarted_count` members have restarted with `--consistency` changed to `to`, and that `missing_count` of the
     /// `others` must do so too before the mode switches.
-    fn too_few_restarts(to: Mode, restarted: usize, missing: usize, others: Vec<NodeId>) -> Self {
-        let all = counted(restarted + others.len(), "member");
+    fn too_few_restarts(
+        to: Mode,
+        restarted_count: usize,
+        missing_count: usize,
+        others: Vec<NodeId>,
+    ) -> Self {
+        let all = counted(restarted_count + others.len(), "member");
         Self {
             service: Service::Degraded,
             description: format!(
-                "{restarted} of {all} restarted with `--consistency {to}`, and a switch takes {}",
-                restarted + missing
+                "{restarted_count} of {all} restarted with `--consistency {to}`, and a switch takes {}",
+                restarted_count + missing_count
             ),
-            step: Some(Step::Restart(missing, others, to)),
+            action: Some(Action::Restart(missing_count, others, to)),
         }
     }
 }
@@ -267,7 +286,7 @@ impl Diagnosis {
         Self {
             service: Service::Blocked,
             situation: format!("{stable_situation}, and has not run for {} s.", time.as_secs()),
-            step: Some(Step::Other(ADVICE)),
+            action: Some(Action::Other(ADVICE)),
             advice: format!("{ADVICE}."),
             stable_situation,
         }

@@ -1,16 +1,16 @@
 //! Diagnoses why one replica does not serve. The first reason that applies is reported.
 //!
-//! A `Finding` is the description of a problem, what clients get meanwhile (`Service`), and possibly a `Step`: advice
-//! to the operator, such as which nodes to start. `Step::start` returns `None` if there is no node to start.
+//! A `Finding` is the description of a problem, what clients get meanwhile (`Service`), and possibly a `Action`: advice
+//! to the operator, such as which nodes to start. `Action::start` returns `None` if there is no node to start.
 
-use super::{Finding, Members, Service, Step, is_or_are};
+use super::{Action, Finding, Members, Service, is_or_are};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::mode::SwitchBlocker;
 
-const RECOVER: Step = Step::Other("Run `quorumor recover --dry-run`");
+const RECOVER: Action = Action::Other("Run `quorumor recover --dry-run`");
 
 /// Returns the replica's most important problem, or `None` if it serves normally.
 pub(super) fn diagnose(shard: &Shard, members: &Members) -> Option<Finding> {
@@ -33,12 +33,12 @@ pub(super) fn diagnose(shard: &Shard, members: &Members) -> Option<Finding> {
 /// Returns a finding if the replica will not serve again before its next start.
 pub(super) fn check_stopped(shard: &Shard) -> Option<Finding> {
     let superseded = || {
-        let step = Step::Other("Move its data directory aside and start it empty");
+        let action = Action::Other("Move its data directory aside and start it empty");
         shard
             .is_superseded()
-            .then(|| Finding::blocked("the cluster was recovered without this node", Some(step)))
+            .then(|| Finding::blocked("the cluster was recovered without this node", Some(action)))
     };
-    shard.halted().map(|why| Finding::blocked(why, None)).or_else(superseded)
+    shard.halt_reason().map(|reason| Finding::blocked(reason, None)).or_else(superseded)
 }
 
 /// Returns a finding if too few voters are reachable and able to vote to form a majority.
@@ -49,9 +49,10 @@ pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> 
     }
     // During a change of the voters there are several sets, and a decision needs a majority of each.
     let unreachable_majority = shard.voter_sets().find_map(|voters| {
-        let (all, absent) = (voters.len(), members.absent_among(voters));
-        (all - absent.len() < majority_of(all))
-            .then(|| Finding::too_few_reachable("voter", all, majority_of(all), absent))
+        let (voter_count, absent) = (voters.len(), members.absent_among(voters));
+        (voter_count - absent.len() < majority_of(voter_count)).then(|| {
+            Finding::too_few_reachable("voter", voter_count, majority_of(voter_count), absent)
+        })
     });
     unreachable_majority.or_else(|| {
         // Enough voters are linked, but too few of them can vote. One cause is that a voter has lost its consensus
@@ -60,9 +61,10 @@ pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> 
         let voters = || shard.ledger().voter_set.values().copied();
         let (absent, has_lost_votes) = (members.absent_among(voters()), shard.knows_lost_votes());
         let description = "too few of the reachable voters still have their votes";
-        let step = Step::start(absent.len(), absent).unwrap_or(RECOVER);
+        let action = Action::start(absent.len(), absent).unwrap_or(RECOVER);
         // A sole voter that has lost its vote starts a new log by itself. `explain_wait` reports what it waits for.
-        (has_lost_votes && voters().count() > 1).then(|| Finding::blocked(description, Some(step)))
+        (has_lost_votes && voters().count() > 1)
+            .then(|| Finding::blocked(description, Some(action)))
     })
 }
 
@@ -73,18 +75,18 @@ fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
     let absent = members.absent_among(status.waiting_for);
     let blocked_by_absent = |what: &str, absent: Vec<_>| {
         let names = members.format_list(&absent, "and");
-        let step = Step::start(absent.len(), absent)?;
-        Some(Finding::blocked(format!("{what} waits for {names}"), Some(step)))
+        let action = Action::start(absent.len(), absent)?;
+        Some(Finding::blocked(format!("{what} waits for {names}"), Some(action)))
     };
-    let specific = match wait {
+    let specific_finding = match wait {
         Wait::StrongStart => check_flag_switch(shard, members, Service::Blocked)
             .or_else(|| blocked_by_absent("strong mode", absent))
             .or_else(|| {
-                let missing = status.missing_to_start;
-                // `missing` also counts linked peers whose handshake is incomplete. Advise adding nodes only when no
+                let missing_count = status.missing_to_start;
+                // `missing_count` also counts linked peers whose handshake is incomplete. Advise adding nodes only when no
                 // peer is in that state or otherwise out of sync.
-                (missing > 0 && members.syncing.is_empty())
-                    .then(|| Finding::too_few_nodes("strong mode", members.up.len(), missing))
+                (missing_count > 0 && members.syncing.is_empty())
+                    .then(|| Finding::too_few_nodes("strong mode", members.up.len(), missing_count))
             }),
         Wait::Switch => blocked_by_absent("the mode switch", absent),
         Wait::OwnVote if shard.has_lost_only_vote() => {
@@ -95,12 +97,15 @@ fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
         }
         // This node lacks writes and reaches no peer. Any member may have them, so advise starting one.
         Wait::StrongWrites | Wait::Repair | Wait::LateWrites if members.up.len() == 1 => {
-            let step = Step::start(1, members.absent.clone());
-            Some(Finding::blocked(format!("this node reaches no peer, and waits for {wait}"), step))
+            let action = Action::start(1, members.absent.clone());
+            Some(Finding::blocked(
+                format!("this node reaches no peer, and waits for {wait}"),
+                action,
+            ))
         }
         _ => None,
     };
-    specific.unwrap_or_else(|| Finding::waiting(format!("this node waits for {wait}")))
+    specific_finding.unwrap_or_else(|| Finding::waiting(format!("this node waits for {wait}")))
 }
 
 /// Returns a finding if a changed `--consistency` flag requests a mode switch that cannot proceed. `service` is what
@@ -109,29 +114,36 @@ fn check_flag_switch(shard: &Shard, members: &Members, service: Service) -> Opti
     let (to, blocker): (Mode, _) = shard.flag_blocker()?;
     let finding = match blocker {
         // This node has not reached enough members to know the cluster's present mode.
-        SwitchBlocker::Contact => {
-            let (all, up) = (members.up.len() + members.absent.len(), members.up.len());
-            let too_few =
-                Finding::too_few_reachable("member", all, majority_of(all), members.absent.clone());
-            (up < majority_of(all)).then(|| Finding {
+        SwitchBlocker::UnknownMode => {
+            let (member_count, up_count) =
+                (members.up.len() + members.absent.len(), members.up.len());
+            let too_few = Finding::too_few_reachable(
+                "member",
+                member_count,
+                majority_of(member_count),
+                members.absent.clone(),
+            );
+            (up_count < majority_of(member_count)).then(|| Finding {
                 description: format!("{}, too few for a switch to {to} mode", too_few.description),
                 ..too_few
             })?
         }
         // More members must be restarted with the changed flag.
-        SwitchBlocker::Restarts { requesting, missing, others } => {
-            Finding::too_few_restarts(to, requesting, missing, others)
-        }
-        SwitchBlocker::Members(nodes) => {
+        SwitchBlocker::TooFewRestarts {
+            requester_count: requesting,
+            missing_count: missing,
+            others,
+        } => Finding::too_few_restarts(to, requesting, missing, others),
+        SwitchBlocker::UnreachableMembers(nodes) => {
             let absent = members.absent_among(nodes);
             let (names, verb) = (members.format_list(&absent, "and"), is_or_are(absent.len()));
-            let step = Step::start(absent.len(), absent)?;
+            let action = Action::start(absent.len(), absent)?;
             Finding::blocked(
                 format!("the switch to {to} mode waits for {names}, which {verb} unreachable"),
-                Some(step),
+                Some(action),
             )
         }
-        SwitchBlocker::Quorum => check_quorum(shard, members)?,
+        SwitchBlocker::NoQuorum => check_quorum(shard, members)?,
     };
     Some(Finding { service, ..finding })
 }

@@ -1,6 +1,6 @@
 //! Diagnoses a partitioned cluster from its placement table.
 
-use super::{Finding, Members, Service, Step, replica};
+use super::{Action, Finding, Members, Service, replica};
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::table::Placement;
 use crate::protocol::command::operation::Mode;
@@ -37,15 +37,15 @@ fn explain_forming(overview: &Overview, control: &Shard, members: &Members) -> F
         missing => {
             let what = format!("a cluster with {}", overview.layout);
             let finding = Finding::too_few_nodes(&what, members.up.len(), missing);
-            Finding { step: Step::start(missing, absent()).or(finding.step), ..finding }
+            Finding { action: Action::start(missing, absent()).or(finding.action), ..finding }
         }
     }
 }
 
 /// Returns a finding if a shard is lost, has not opened yet, or has too few reachable replicas.
 fn check_shard(overview: &Overview, members: &Members, placement: &Placement) -> Option<Finding> {
-    if placement.is_lost(&overview.gone) {
-        let step = Step::Other("See `quorumor shards`");
+    if placement.is_lost(&overview.departed) {
+        let step = Action::Other("See `quorumor shards`");
         return Some(Finding::blocked("no member has a copy", Some(step)));
     }
     let (all, absent) = (placement.serving().count(), members.absent_among(placement.serving()));
@@ -76,8 +76,8 @@ fn check_switch(overview: &Overview, members: &Members) -> Option<Finding> {
         let has_unsettled_replica = |node: &_| unsettled.clone().any(|it| it.role(*node).is_some());
         let absent = Vec::from_iter(members.absent.iter().copied().filter(has_unsettled_replica));
         let description = format!("the switch waits for {}", members.format_list(&absent, "and"));
-        let step = Step::start(absent.len(), absent)?;
-        return Some(Finding { service: Service::Degraded, description, step: Some(step) });
+        let step = Action::start(absent.len(), absent)?;
+        return Some(Finding { service: Service::Degraded, description, action: Some(step) });
     }
     // No switch is running. This node's `--consistency` flag asks for one if it differs both from the mode and from
     // `table.flag`, the flag that the cluster applied last. That switch begins only once enough nodes have been

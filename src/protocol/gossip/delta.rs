@@ -102,13 +102,13 @@ pub(crate) struct Outgoing {
     /// This node's vector and Lamport counter when the exchange began. They are sent with the last chunk.
     captured: Option<Captured>,
     /// The dots that the receiver lacks and that are not sent yet, as inclusive (origin, first, last) ranges.
-    ranges: VecDeque<(Origin, u64, u64)>,
+    unsent_ranges: VecDeque<(Origin, u64, u64)>,
     /// The dots of the cells that have overwritten unsent cells. They are sent after `ranges`.
     replacements: BTreeSet<Dot>,
     /// The stamp of the write for which `next_dot` has last added all stored cells to `replacements`, so that they go
     /// into one chunk.
     queued_whole_write: Option<Stamp>,
-    next_number: u32,
+    next_chunk_number: u32,
     /// How many more chunks may be sent before the receiver acknowledges one.
     credit: u32,
     is_overrun: bool,
@@ -125,22 +125,22 @@ pub(crate) struct Incoming {
     /// When the exchange is aborted unless a chunk arrives.
     pub(crate) deadline: Time,
     /// The number of received writes that this node lacked.
-    pub(crate) writes: usize,
+    pub(crate) new_write_count: usize,
     /// The received dots that this replica accepts only from the log.
-    pub(super) refused: VersionVector,
+    pub(super) refused_dots: VersionVector,
     /// The cells and bytes that have arrived so far.
     received: Load,
     /// The sender's estimate of the total size. Only a multi-chunk delta has one.
     expected: Option<Load>,
     /// When the first chunk arrived.
-    since: Time,
+    started_at: Time,
     /// When the latest chunk arrived.
     last_chunk_at: Time,
     id: ExchangeId,
     /// The numbers of the applied chunks, each incremented by one, because `Intervals` counts from 1.
     applied_chunks: Intervals,
     /// The total number of chunks and the sender's vector, once the last chunk has arrived.
-    end: Option<(u64, Captured)>,
+    ending: Option<(u64, Captured)>,
 }
 
 /// A shard's exchanges in flight, each with the peer at the other end.
@@ -171,7 +171,7 @@ pub(crate) enum ChunkAction {
     /// Track it in the incoming delta at this index.
     Track(usize),
     /// Ask the sender to stop sending the delta.
-    Declined,
+    Decline,
     /// Do nothing else.
     Ignore,
 }
@@ -192,7 +192,7 @@ impl Exchanges {
     }
 
     /// Returns the index of the outgoing exchange of `round` with `peer`.
-    pub(crate) fn position(&self, peer: NodeId, round: RoundId) -> Option<usize> {
+    pub(crate) fn outgoing_index(&self, peer: NodeId, round: RoundId) -> Option<usize> {
         self.outgoing.iter().position(|(to, exchange)| *to == peer && exchange.round == round)
     }
 
@@ -228,29 +228,30 @@ impl Exchanges {
         }
         // `against` is the hash of the digest that the delta answers.
         let sent_digest = (peer, round, chunk.against);
-        let Some(sent_digest) = self.sent_digests.iter().position(|entry| *entry == sent_digest)
+        let Some(digest_index) = self.sent_digests.iter().position(|entry| *entry == sent_digest)
         else {
             return ChunkAction::Ignore;
         };
-        self.sent_digests.remove(sent_digest);
-        let is_busy = self.is_receiving_bulk(now) || self.is_receiving_bulk_from(peer, now);
+        self.sent_digests.remove(digest_index);
+        let is_busy =
+            self.is_receiving_multi_chunk(now) || self.is_receiving_multi_chunk_from(peer, now);
         if !chunk.is_only() && (is_busy || self.incoming.len() >= EXCHANGES_MAX) {
             self.postponed.insert(peer);
-            return ChunkAction::Declined;
+            return ChunkAction::Decline;
         }
         self.incoming.push((peer, Incoming::new(round, id, now)));
         ChunkAction::Track(self.incoming.len() - 1)
     }
 
     /// Whether a multi-chunk delta is arriving and has not stalled. No other delta is requested meanwhile.
-    pub(crate) fn is_receiving_bulk(&self, now: Time) -> bool {
+    pub(crate) fn is_receiving_multi_chunk(&self, now: Time) -> bool {
         let is_active =
             |entry: &Incoming| entry.expected.is_some() && now < entry.last_chunk_at + STALL;
         self.incoming.iter().any(|(_, entry)| is_active(entry))
     }
 
     /// Whether a multi-chunk delta is arriving from `peer`, even slowly.
-    fn is_receiving_bulk_from(&self, peer: NodeId, now: Time) -> bool {
+    fn is_receiving_multi_chunk_from(&self, peer: NodeId, now: Time) -> bool {
         let is_active = |entry: &Incoming| {
             entry.expected.is_some() && now < entry.last_chunk_at + RESTART_AFTER
         };
@@ -260,8 +261,8 @@ impl Exchanges {
     /// Whether a delta may be requested from `peer` now. If not, adds the peer to `postponed`.
     pub(crate) fn may_request(&mut self, peer: NodeId, now: Time) -> bool {
         let is_allowed = !self.is_paused
-            && !self.is_receiving_bulk(now)
-            && !self.is_receiving_bulk_from(peer, now);
+            && !self.is_receiving_multi_chunk(now)
+            && !self.is_receiving_multi_chunk_from(peer, now);
         if !is_allowed {
             self.postponed.insert(peer);
         }
@@ -274,8 +275,8 @@ impl Exchanges {
     }
 
     /// Stops sending a delta that `peer` has declined. Returns whether there was such a delta.
-    pub(crate) fn decline(&mut self, peer: NodeId, round: RoundId) -> bool {
-        let index = self.position(peer, round);
+    pub(crate) fn on_declined(&mut self, peer: NodeId, round: RoundId) -> bool {
+        let index = self.outgoing_index(peer, round);
         index.map(|index| self.outgoing.swap_remove(index)).is_some()
     }
 
@@ -292,7 +293,7 @@ impl Exchanges {
     /// Returns the progress of the largest incoming multi-chunk delta.
     pub(crate) fn progress(&self) -> Option<Progress> {
         let in_flight = self.incoming.iter().filter_map(|(from, delta)| {
-            let (received, since) = (delta.received, delta.since);
+            let (received, since) = (delta.received, delta.started_at);
             delta.expected.map(|expected| Progress {
                 from: *from,
                 brought: received,
@@ -311,7 +312,7 @@ impl Exchanges {
 
     /// Whether another multi-chunk delta may be sent to `peer`: the limit is not reached, and no delta to that peer has
     /// begun or had credit within `RESTART_AFTER`.
-    pub(crate) fn has_room(&self, peer: NodeId, now: Time) -> bool {
+    pub(crate) fn may_send_multi_chunk(&self, peer: NodeId, now: Time) -> bool {
         // A deadline is `PATIENCE` after the exchange's last activity.
         let is_active = |entry: &Outgoing| now + PATIENCE < entry.deadline + RESTART_AFTER;
         self.outgoing.len() < EXCHANGES_MAX
@@ -342,11 +343,16 @@ impl Exchanges {
     }
 
     /// Drops the exchanges with `peer` in one direction or both, without a message or an event.
-    pub(crate) fn drop_directions(&mut self, peer: NodeId, incoming: bool, outgoing: bool) {
-        if incoming {
+    pub(crate) fn drop_directions(
+        &mut self,
+        peer: NodeId,
+        drops_incoming: bool,
+        drops_outgoing: bool,
+    ) {
+        if drops_incoming {
             self.incoming.retain(|(from, _)| *from != peer);
         }
-        if outgoing {
+        if drops_outgoing {
             self.outgoing.retain(|(to, _)| *to != peer);
         }
     }
@@ -376,7 +382,7 @@ impl Outgoing {
         deadline: Time,
     ) -> Option<Self> {
         let lacking = ours.vector.minus(theirs);
-        let ranges: VecDeque<_> = lacking
+        let unsent_ranges: VecDeque<_> = lacking
             .into_iter()
             .flat_map(|(origin, ranges)| {
                 ranges.into_iter().map(move |(first, last)| (origin, first, last))
@@ -384,16 +390,16 @@ impl Outgoing {
             .collect();
         // The captured state includes the horizon only if the peer has requested a full copy.
         let is_full_copy = ours.horizon.is_some();
-        (!ranges.is_empty() || is_full_copy).then(|| Self {
+        (!unsent_ranges.is_empty() || is_full_copy).then(|| Self {
             round,
             deadline,
             id,
             digest_hash: DigestHash::of(theirs),
             captured: Some(ours),
-            ranges,
+            unsent_ranges,
             replacements: BTreeSet::new(),
             queued_whole_write: None,
-            next_number: 0,
+            next_chunk_number: 0,
             // Only one chunk at first, because the receiver may decline the rest.
             credit: 1,
             is_overrun: false,
@@ -404,11 +410,12 @@ impl Outgoing {
 
     /// Adds `dots` to the delta, although the captured vector does not list them. A peer that needs all data also needs
     /// the cells of the origins that a fold has dropped from that vector.
-    pub(crate) fn include(&mut self, dots: &VersionVector) {
-        for (origin, held) in dots.iter() {
-            self.ranges.extend(held.ranges().iter().map(|(first, last)| (origin, *first, *last)));
+    pub(crate) fn add_dots(&mut self, dots: &VersionVector) {
+        for (origin, intervals) in dots.iter() {
+            self.unsent_ranges
+                .extend(intervals.ranges().iter().map(|(first, last)| (origin, *first, *last)));
         }
-        self.ranges.make_contiguous().sort_unstable();
+        self.unsent_ranges.make_contiguous().sort_unstable();
     }
 
     /// Records that a write with the dots `new_dots` has overwritten the given cells.
@@ -435,16 +442,16 @@ impl Outgoing {
     fn is_in_unsent_range(&self, dot: Dot) -> bool {
         // The ranges are in the order of the dots.
         let index = self
-            .ranges
+            .unsent_ranges
             .partition_point(|&(origin, _, last)| (origin, last) < (dot.origin, dot.seq));
-        self.ranges
+        self.unsent_ranges
             .get(index)
             .is_some_and(|&(origin, first, _)| origin == dot.origin && first <= dot.seq)
     }
 
     /// Adds credit for one more chunk, or for a full window after the first chunk.
     pub(crate) fn add_credit(&mut self, deadline: Time) {
-        let more = if self.next_number == 1 { CREDIT_CHUNKS } else { 1 };
+        let more = if self.next_chunk_number == 1 { CREDIT_CHUNKS } else { 1 };
         self.credit = (self.credit + more).min(CREDIT_CHUNKS);
         self.deadline = deadline;
     }
@@ -460,8 +467,8 @@ impl Outgoing {
     pub(crate) fn next_chunk(&mut self, store: &Store, bytes_max: usize) -> Option<Chunk> {
         self.credit = self.credit.checked_sub(1)?;
         self.queued_whole_write = None;
-        let (mut writes, mut expiry_writes): (Vec<Write>, Vec<Write>) = Default::default();
-        let mut expiry_dots = BTreeSet::new();
+        let (mut writes, mut end_marker_writes): (Vec<Write>, Vec<Write>) = Default::default();
+        let mut end_marker_dots = BTreeSet::new();
         let mut bytes = 0;
         while let Some(dot) = self.next_dot(store) {
             // The sums into which a fold has merged counts all have one stamp. They are not one write, so a chunk may
@@ -471,7 +478,7 @@ impl Outgoing {
                 self.captured.as_ref().is_some_and(|captured| {
                     captured.vector.origin(dot.origin).is_none()
                         && captured.vector.floor() > 0
-                        && !self.ranges.is_empty()
+                        && !self.unsent_ranges.is_empty()
                 })
             };
             let starts_new_write = || writes.last().map(|write| write.stamp) != store.stamp(dot);
@@ -486,16 +493,16 @@ impl Outgoing {
             // anyway.
             if cell.content == Content::Tombstone
                 && let Some(end_marker) = store.covering_end_marker(dot)
-                && let Some((expiry_stamp, cell)) =
-                    store.cell(end_marker).filter(|_| expiry_dots.insert(end_marker))
+                && let Some((end_marker_stamp, cell)) =
+                    store.cell(end_marker).filter(|_| end_marker_dots.insert(end_marker))
             {
-                bytes += append_cell(&mut expiry_writes, expiry_stamp, end_marker, cell);
+                bytes += append_cell(&mut end_marker_writes, end_marker_stamp, end_marker, cell);
             }
             bytes += append_cell(&mut writes, stamp, dot, cell);
         }
-        writes.splice(..0, expiry_writes);
-        let number = self.next_number;
-        self.next_number += 1;
+        writes.splice(..0, end_marker_writes);
+        let number = self.next_chunk_number;
+        self.next_chunk_number += 1;
         let is_last = self.next_dot(store).is_none();
         let captured = if is_last { self.captured.take() } else { None };
         let load = self.estimated_load.filter(|_| number == 0 && !is_last);
@@ -504,9 +511,9 @@ impl Outgoing {
 
     /// Estimates the delta's total size. It may have fewer cells than the receiver lacks dots, because many cells may
     /// have been overwritten.
-    pub(crate) fn estimate(&mut self, store: &Store) {
+    pub(crate) fn estimate_size(&mut self, store: &Store) {
         let lacking_dots =
-            self.ranges.iter().map(|(_, first, last)| (last - first).saturating_add(1));
+            self.unsent_ranges.iter().map(|(_, first, last)| (last - first).saturating_add(1));
         let lacking_dots = lacking_dots.fold(0, u64::saturating_add);
         let (stored_cells, bytes) = (store.cells() as u64, store.bytes() as u64);
         let cells = lacking_dots.min(stored_cells);
@@ -516,17 +523,17 @@ impl Outgoing {
 
     /// Returns the dot of the next cell to send, skipping dots whose cells are no longer stored.
     fn next_dot(&mut self, store: &Store) -> Option<Dot> {
-        while let Some(&(origin, first, last)) = self.ranges.front() {
+        while let Some(&(origin, first, last)) = self.unsent_ranges.front() {
             let next = store.next_seq(origin, first);
             match next {
                 Some(seq) if seq <= last => return Some(Dot { origin, seq }),
                 // Drop the ranges that have no stored cells left.
                 _ => {
-                    while let Some(&(range_origin, _, range_last)) = self.ranges.front()
+                    while let Some(&(range_origin, _, range_last)) = self.unsent_ranges.front()
                         && range_origin == origin
                         && next.is_none_or(|seq| range_last < seq)
                     {
-                        self.ranges.pop_front();
+                        self.unsent_ranges.pop_front();
                     }
                 }
             }
@@ -542,16 +549,16 @@ impl Outgoing {
             // Other cells of the same write may have arrived separately and not be queued. Queue them too, so that the
             // surviving cells of a write arrive together.
             self.queued_whole_write = Some(stamp);
-            self.replacements.extend(store.dots_of(stamp, dot));
+            self.replacements.extend(store.dots_of_write(stamp, dot));
         }
         None
     }
 
     /// Advances past `dot`, which is being sent.
     fn advance_past(&mut self, dot: Dot) {
-        match self.ranges.front_mut() {
+        match self.unsent_ranges.front_mut() {
             Some((_, first, last)) if *last > dot.seq => *first = dot.seq + 1,
-            Some(_) => drop(self.ranges.pop_front()),
+            Some(_) => drop(self.unsent_ranges.pop_front()),
             None => drop(self.replacements.remove(&dot)),
         }
     }
@@ -576,7 +583,7 @@ fn append_cell(writes: &mut Vec<Write>, stamp: Stamp, dot: Dot, cell: CellWrite)
 #[cfg(test)]
 impl Outgoing {
     /// Breaks rule 3 of the module docs, so that a test can show that the rule is needed.
-    pub(crate) fn forget_replacing(&mut self) {
+    pub(crate) fn forget_replacements(&mut self) {
         self.replacements.clear();
     }
 }
@@ -587,15 +594,15 @@ impl Incoming {
         Self {
             round,
             deadline: now + PATIENCE,
-            writes: 0,
-            refused: VersionVector::default(),
+            new_write_count: 0,
+            refused_dots: VersionVector::default(),
             received: Load::default(),
             expected: None,
-            since: now,
+            started_at: now,
             last_chunk_at: now,
             id,
             applied_chunks: Intervals::default(),
-            end: None,
+            ending: None,
         }
     }
 
@@ -605,7 +612,7 @@ impl Incoming {
     }
 
     /// Records the size of a received chunk, and the delta's total size if the chunk announces it.
-    pub(crate) fn received(&mut self, load: Load, expected: Option<Load>) {
+    pub(crate) fn record_received(&mut self, load: Load, expected: Option<Load>) {
         self.received.cells = self.received.cells.saturating_add(load.cells);
         self.received.bytes = self.received.bytes.saturating_add(load.bytes);
         self.expected = expected.or(self.expected);
@@ -623,11 +630,11 @@ impl Incoming {
             self.applied_chunks.insert(u64::from(number) + 1);
         }
         if let Some(captured) = captured {
-            self.end = Some((u64::from(number) + 1, captured));
+            self.ending = Some((u64::from(number) + 1, captured));
         }
-        let complete =
-            self.end.as_ref().is_some_and(|(count, _)| self.applied_chunks.dense() >= *count);
-        if complete { self.end.take().map(|(_, captured)| captured) } else { None }
+        let is_complete =
+            self.ending.as_ref().is_some_and(|(count, _)| self.applied_chunks.dense() >= *count);
+        if is_complete { self.ending.take().map(|(_, captured)| captured) } else { None }
     }
 }
 

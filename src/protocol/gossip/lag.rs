@@ -24,7 +24,7 @@ use crate::protocol::state::Replicated;
 /// fetch, unless its cells are large.
 const FAR_BEHIND_DOTS: u64 = 1_000;
 
-/// For a small replica, `FAR_BEHIND_DOTS` is too lax a test of whether its copy is nearly complete. So `far_ahead` also
+/// For a small replica, `FAR_BEHIND_DOTS` is too lax a test of whether its copy is nearly complete. So `peers_far_ahead` also
 /// reports a peer while this node lacks more than one dot of the target for every this many dots that it has.
 const STORED_DOTS_PER_MISSING: u64 = 10;
 
@@ -58,7 +58,12 @@ struct CatchUp {
 impl Lag {
     /// Handles the version vector in a peer's handshake. Unless the peer already has a target, sets it, and begins a
     /// catch-up if this node is returning and lacks more dots than the peer does.
-    pub(crate) fn observe(&mut self, peer: NodeId, theirs: &VersionVector, ours: &VersionVector) {
+    pub(crate) fn on_handshake(
+        &mut self,
+        peer: NodeId,
+        theirs: &VersionVector,
+        ours: &VersionVector,
+    ) {
         self.targets.entry(peer).or_insert_with(|| {
             let target = theirs.without(ours);
             self.unreached_targets.remove(&peer);
@@ -72,7 +77,7 @@ impl Lag {
     }
 
     /// Records that this node has gained a link after it had none.
-    pub(crate) fn reconnect(&mut self, now: Time) {
+    pub(crate) fn on_first_link(&mut self, now: Time) {
         self.returning_until = Some(now + RETURN_WINDOW);
     }
 
@@ -102,7 +107,7 @@ impl Lag {
 
     /// Returns the peers, linked or not, with which this node has begun a catch-up and of whose target it still lacks
     /// many dots.
-    fn far_ahead(&self, ours: &VersionVector) -> impl Iterator<Item = NodeId> {
+    fn peers_far_ahead(&self, ours: &VersionVector) -> impl Iterator<Item = NodeId> {
         let threshold = FAR_BEHIND_DOTS.min(ours.dots() / STORED_DOTS_PER_MISSING + 1);
         let ahead = self
             .unreached_targets
@@ -120,8 +125,8 @@ impl Lag {
 
 impl Gossip {
     /// Returns the peers with which this node has begun a catch-up that is far from complete.
-    pub(crate) fn far_ahead(&self, state: &Replicated) -> impl Iterator<Item = NodeId> {
-        self.lag.far_ahead(state.vector())
+    pub(crate) fn peers_far_ahead(&self, state: &Replicated) -> impl Iterator<Item = NodeId> {
+        self.lag.peers_far_ahead(state.vector())
     }
 
     /// Whether a linked peer has reported its version vector.
@@ -130,7 +135,7 @@ impl Gossip {
     }
 
     /// Returns the largest number of dots that this node still lacks of any one peer's target.
-    pub(crate) fn missing_dots(&self, state: &Replicated) -> u64 {
+    pub(crate) fn missing_dot_count(&self, state: &Replicated) -> u64 {
         let missing = self.lag.targets.values().map(|target| target.without(state.vector()).dots());
         missing.max().unwrap_or(0)
     }
@@ -153,8 +158,8 @@ mod tests {
     /// Returns the lag of a node that holds `ours` and has just returned to a peer that holds `theirs`.
     fn lag_after_return(theirs: &VersionVector, ours: &VersionVector) -> Lag {
         let mut lag = Lag::default();
-        lag.reconnect(Time::START);
-        lag.observe(PEER, theirs, ours);
+        lag.on_first_link(Time::START);
+        lag.on_handshake(PEER, theirs, ours);
         lag.advance(Time::START, ours, || false);
         lag
     }
@@ -163,11 +168,11 @@ mod tests {
     fn later_writes_neither_move_the_target_nor_begin_another_catch_up() {
         let mut lag = lag_after_return(&dots(1, 5_000), &dots(1, 1));
         let later = Time::START + 10 * STALL_MAX;
-        lag.observe(PEER, &dots(1, 900_000), &dots(1, 4_999));
+        lag.on_handshake(PEER, &dots(1, 900_000), &dots(1, 4_999));
         lag.advance(later, &dots(1, 4_999), || true);
         assert!(lag.is_far_behind());
         lag.advance(later, &dots(1, 5_000), || true);
-        lag.observe(NodeId(2), &dots(1, 900_000), &dots(1, 5_000));
+        lag.on_handshake(NodeId(2), &dots(1, 900_000), &dots(1, 5_000));
         lag.advance(later, &dots(1, 5_000), || true);
         assert!(!lag.is_far_behind());
     }
@@ -181,7 +186,7 @@ mod tests {
         assert!(!lost.is_far_behind() && !silent.is_far_behind());
         for lag in [lost, silent] {
             // The target has about 5,000 dots. Holding 4,000 is still far from it, and holding 4,990 is not.
-            let ahead = [1, 4_000, 4_990].map(|held| lag.far_ahead(&dots(1, held)).count());
+            let ahead = [1, 4_000, 4_990].map(|held| lag.peers_far_ahead(&dots(1, held)).count());
             assert_eq!(ahead, [1, 1, 0], "the copy is incomplete until nearly all has come");
         }
     }

@@ -53,7 +53,7 @@ impl Gossip {
     /// Handles a peer's handshake: opens or closes each direction of its link. `origin` is the peer's, and `clearance`
     /// is this node's decision about it. A handshake from a later incarnation of the peer resets the backoff of
     /// handshake requests. Returns `None` if the peer is down.
-    pub(crate) fn open(
+    pub(crate) fn on_handshake(
         &mut self,
         state: &Replicated,
         peer: NodeId,
@@ -64,15 +64,16 @@ impl Gossip {
     ) -> Option<HandshakeEffect> {
         let we_await_full_copy = self.awaits_full_copy(state, peer);
         let link = self.peers.live_mut(peer)?;
-        (link.clearance, link.awaits_full_copy, link.start) =
+        (link.clearance, link.awaits_full_copy, link.start_mode) =
             (clearance, handshake.filling, handshake.start);
         // A changed floor shows that the peer has applied a fold. It has then aborted the deltas that it was sending,
         // so this node drops its side of them below.
         let their_vector = &handshake.digest.0;
         let has_peer_folded = link.floor != their_vector.floor();
-        (link.floor, link.is_stale) = (their_vector.floor(), false);
+        (link.floor, link.must_adopt_fold) = (their_vector.floor(), false);
         let (was_accepting, was_sending) = (link.accepts_writes, link.sends_writes);
-        let was_withholding = std::mem::replace(&mut link.withholds, !handshake.shares_writes());
+        let was_withholding =
+            std::mem::replace(&mut link.withholds_data, !handshake.shares_writes());
         let has_resumed_sending = was_withholding && handshake.shares_writes();
         let is_peer_cleared = clearance == Clearance::Active;
         let has_cleared_us =
@@ -80,11 +81,11 @@ impl Gossip {
         link.accepts_writes = is_peer_cleared && !handshake.filling;
         // A damaged replica lacks `Duty::Vouch`: part of its journal is lost, so its vector may list writes that it no
         // longer has, and it must send no data. A replica with late writes sends none either.
-        let may_send = state.may(Duty::Vouch) && state.store().late().is_none();
+        let may_send = state.may(Duty::Vouch) && state.store().withheld_late_dots().is_none();
         link.sends_writes = is_peer_cleared && !we_await_full_copy && may_send && has_cleared_us;
         let (accepts_writes, sends_writes) = (link.accepts_writes, link.sends_writes);
         if accepts_writes && sends_writes || is_later_incarnation {
-            link.handshake_requests = 0;
+            link.handshake_request_count = 0;
         }
         let must_send_clearance =
             link.sent_clearance != Some((origin, clearance, we_await_full_copy));
@@ -92,10 +93,10 @@ impl Gossip {
         // Remember the peer's vector as the incoming direction opens. Every later delta from the peer is built from a
         // state at least this recent.
         if accepts_writes && !was_accepting && state.store().tombstones() > 0 {
-            link.held.clone_from(their_vector);
+            link.vector_at_open.clone_from(their_vector);
         }
         if has_changed || has_peer_folded {
-            self.pushes.reroute();
+            self.pushes.invalidate_route();
             self.exchanges.drop_directions(peer, !accepts_writes || has_peer_folded, !sends_writes);
         }
         if !has_cleared_us {
@@ -124,7 +125,7 @@ impl Gossip {
             self.lag.forget(peer);
         }
         if clearance == Clearance::Active && handshake.shares_writes() {
-            self.lag.observe(peer, &handshake.digest.0, state.vector())
+            self.lag.on_handshake(peer, &handshake.digest.0, state.vector())
         } else {
             self.lag.forget(peer)
         }
@@ -133,20 +134,20 @@ impl Gossip {
     /// Records the origin under which a peer knows this node.
     pub(crate) fn record_known_as(&mut self, peer: NodeId, handshake: &Handshake) {
         if let Some(link) = self.peers.live_mut(peer) {
-            link.knows_as = handshake.you.map(|(origin, _)| origin);
+            link.knows_us_as = handshake.you.map(|(origin, _)| origin);
         }
     }
 
     /// Records the hash of the vector that was reported to a peer for tombstone collection.
     pub(crate) fn record_report(&mut self, peer: NodeId, hash: DigestHash) {
         if let Some(link) = self.peers.live_mut(peer) {
-            link.reported = Some(hash);
+            link.reported_hash = Some(hash);
         }
     }
 
     /// Forgets the reports that this node sent under an earlier origin.
     pub(crate) fn forget_reports(&mut self) {
-        self.peers.all_mut().for_each(|link| link.reported = None);
+        self.peers.all_mut().for_each(|link| link.reported_hash = None);
     }
 
     /// Records a new link, or an existing link's latest round trip. Returns whether the link is new, or `None` if the
@@ -162,14 +163,14 @@ impl Gossip {
             return None;
         }
         if self.peers.is_empty() {
-            self.lag.reconnect(now);
+            self.lag.on_first_link(now);
         }
         // Without a roster, peers need no handshake.
         let is_open_at_once = !state.config().roster;
-        let is_new = self.peers.up(peer, round_trip, is_open_at_once);
-        self.peers.last_up = self.peers.last_up.max(is_new.then_some(now));
+        let is_new = self.peers.add_or_update(peer, round_trip, is_open_at_once);
+        self.peers.last_link_up_at = self.peers.last_link_up_at.max(is_new.then_some(now));
         self.peers.update_slack(now);
-        self.pushes.reroute();
+        self.pushes.invalidate_route();
         Some(is_new)
     }
 
@@ -204,13 +205,13 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
-        why: ProtocolViolation,
+        violation: ProtocolViolation,
         output: &mut Output,
     ) {
         state.counters_mut().quarantined += 1;
         self.remove_peer(state, peer, output);
         self.quarantined.insert(peer);
-        output.events.push(Event::Quarantined { peer, why });
+        output.events.push(Event::Quarantined { peer, why: violation });
     }
 
     /// Removes a peer, and drops everything in flight with it.
@@ -218,15 +219,15 @@ impl Gossip {
         self.abort_exchanges(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
         // Cancel the fetch of a full copy, if it came from this peer.
-        self.source.take_if(|source| *source == peer);
+        self.full_copy_source.take_if(|source| *source == peer);
         self.lag.forget(peer);
         self.dot_queries.forget(peer);
-        if !self.peers.down(peer) {
+        if !self.peers.remove(peer) {
             return;
         }
-        self.pushes.reroute();
+        self.pushes.invalidate_route();
         if self.peers.is_empty() {
-            self.next_round = None;
+            self.next_round_at = None;
         }
     }
 
@@ -234,23 +235,23 @@ impl Gossip {
     pub(crate) fn close(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
         self.abort_exchanges(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
-        self.source.take_if(|source| *source == peer);
-        self.pushes.reroute();
+        self.full_copy_source.take_if(|source| *source == peer);
+        self.pushes.invalidate_route();
         if let Some(link) = self.peers.live_mut(peer) {
             (link.accepts_writes, link.sends_writes) = (false, false);
-            (link.clearance, link.reported) = (Clearance::Unknown, None);
-            link.held = VersionVector::default();
+            (link.clearance, link.reported_hash) = (Clearance::Unknown, None);
+            link.vector_at_open = VersionVector::default();
         }
     }
 
     /// Like `close`, but the peer keeps its clearance, so it need not rewrite its roster entry. It is mainly used while
-    /// the two ends have applied different folds. `is_stale` says whether the peer must adopt this node's fold. Returns
+    /// the two ends have applied different folds. `must_adopt_fold` says whether the peer must adopt this node's fold. Returns
     /// whether that flag has changed.
     pub(crate) fn suspend(
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
-        is_stale: bool,
+        must_adopt_fold: bool,
         output: &mut Output,
     ) -> bool {
         let Some(clearance) = self.peers.live(peer).map(|link| link.clearance) else {
@@ -260,14 +261,14 @@ impl Gossip {
         self.lag.forget(peer);
         self.peers.live_mut(peer).is_some_and(|link| {
             link.clearance = clearance;
-            std::mem::replace(&mut link.is_stale, is_stale) != is_stale
+            std::mem::replace(&mut link.must_adopt_fold, must_adopt_fold) != must_adopt_fold
         })
     }
 
     /// Stops sending data to each peer until its next handshake.
     pub(crate) fn stop_sending(&mut self) {
         self.peers.all_mut().for_each(|link| link.sends_writes = false);
-        self.pushes.reroute();
+        self.pushes.invalidate_route();
     }
 
     /// Closes all links until they are cleared again.
@@ -290,8 +291,8 @@ impl Gossip {
         let link = self.peers.live_mut(peer)?;
         link.sent_clearance = origin.map(|origin| (origin, link.clearance, we_await_full_copy));
         if requests_reply {
-            (link.handshake_requested_at, link.handshake_requests) =
-                (Some(now), link.handshake_requests.saturating_add(1));
+            (link.handshake_requested_at, link.handshake_request_count) =
+                (Some(now), link.handshake_request_count.saturating_add(1));
         }
         Some(link.clearance)
     }
@@ -308,7 +309,8 @@ impl Gossip {
         let interval = state.config().interval;
         let is_due = |peer: &NodeId| {
             self.peers.live(*peer).is_some_and(|link| {
-                let backoff = interval * (1 << link.handshake_requests.min(BACKOFF_DOUBLINGS_MAX));
+                let backoff =
+                    interval * (1 << link.handshake_request_count.min(BACKOFF_DOUBLINGS_MAX));
                 !(link.accepts_writes && link.sends_writes)
                     && link.handshake_requested_at.is_none_or(|at| now.since(at) >= backoff)
             })
@@ -323,10 +325,10 @@ impl Gossip {
 
     /// Counts a tie between the Lamport counters of this node's roster entry and of a peer. Returns whether to write
     /// the entry again; see `COUNTER_TIES_MAX`.
-    pub(crate) fn count_tie(&mut self, peer: NodeId) -> bool {
+    pub(crate) fn record_counter_tie(&mut self, peer: NodeId) -> bool {
         self.peers.live_mut(peer).is_some_and(|link| {
-            link.counter_ties = link.counter_ties.saturating_add(1);
-            link.counter_ties <= COUNTER_TIES_MAX
+            link.counter_tie_count = link.counter_tie_count.saturating_add(1);
+            link.counter_tie_count <= COUNTER_TIES_MAX
         })
     }
 

@@ -53,10 +53,10 @@ pub(crate) struct Gossip {
     quarantined: BTreeSet<NodeId>,
     pushes: Pushes,
     /// When the next timed round is due; `None` while this node has no peers.
-    next_round: Option<Time>,
+    next_round_at: Option<Time>,
     exchanges: Exchanges,
     /// The peer whose full copy this node is fetching for a join. Closing the link cancels the fetch.
-    source: Option<NodeId>,
+    full_copy_source: Option<NodeId>,
     pub(crate) dot_queries: queries::DotQueries,
     /// Decides whether a slow full sync should switch to another peer.
     sync_monitor: Option<source::SyncMonitor>,
@@ -85,8 +85,8 @@ impl Gossip {
         [
             delta_deadline,
             self.pushes.deadline(),
-            self.next_round,
-            self.sync_monitor.as_ref().map(|it| it.review_at),
+            self.next_round_at,
+            self.sync_monitor.as_ref().map(|it| it.check_at),
         ]
         .into_iter()
         .flatten()
@@ -96,7 +96,7 @@ impl Gossip {
     /// Moves the pushes that `hold_back_pushes` has delayed into `output` again, so that later writes can be added to
     /// the same messages.
     pub(crate) fn restore_held_pushes(&mut self, output: &mut Output) {
-        self.pushes.restore_held(output);
+        self.pushes.restore_held_back(output);
     }
 
     /// Takes the pushes out of `output` and delays them, if other pushes were sent very recently. Several writes then
@@ -135,22 +135,22 @@ impl Gossip {
     }
 
     /// Returns the peer whose full copy this node is fetching, if any.
-    pub(crate) fn source(&self) -> Option<NodeId> {
-        self.source
+    pub(crate) fn full_copy_source(&self) -> Option<NodeId> {
+        self.full_copy_source
     }
 
-    pub(crate) fn set_source(&mut self, source: Option<NodeId>) {
-        self.source = source;
+    pub(crate) fn set_full_copy_source(&mut self, source: Option<NodeId>) {
+        self.full_copy_source = source;
     }
 
     /// Whether this node is resyncing, or is fetching the full copy of `peer`. It then accepts no other data from
     /// `peer`, and sends it none.
     pub(crate) fn awaits_full_copy(&self, state: &Replicated, peer: NodeId) -> bool {
-        state.integrity().is_resyncing() || self.source == Some(peer)
+        state.integrity().is_resyncing() || self.full_copy_source == Some(peer)
     }
 
     /// Whether this node is receiving a delta of this round.
-    pub(crate) fn is_receiving(&self, round: RoundId) -> bool {
+    pub(crate) fn is_receiving_round(&self, round: RoundId) -> bool {
         self.exchanges.incoming.iter().any(|(_, delta)| delta.round == round)
     }
 

@@ -95,8 +95,9 @@ impl Overlay {
 
     /// Returns the next multiple of `interval`, if rounds are classic.
     pub(super) fn next_classic_round(&self, now: Time, interval: Duration) -> Option<Time> {
-        let step = (interval.as_nanos() as u64).max(1);
-        self.is_classic.then(|| Time::from_nanos((now.as_nanos() / step + 1) * step))
+        let interval_nanos = (interval.as_nanos() as u64).max(1);
+        self.is_classic
+            .then(|| Time::from_nanos((now.as_nanos() / interval_nanos + 1) * interval_nanos))
     }
 
     /// Whether pushes take their usual routes, with neither a graph nor rumors.
@@ -131,32 +132,32 @@ impl Gossip {
     /// Replaces the overlay, and forgets the arrivals.
     pub(crate) fn use_overlay(&mut self, overlay: Overlay) {
         (self.overlay, self.arrivals) = (overlay, Vec::new());
-        self.pushes.reroute();
+        self.pushes.invalidate_route();
     }
 
     pub(crate) fn arrivals(&self) -> &[Arrival] {
         &self.arrivals
     }
 
-    /// Opens this interval's rounds. `drawn` is the partner that the scheduler picked from all peers. With a graph or
-    /// classic rounds, this node picks random neighbours instead, and uses `drawn` only if it has none.
+    /// Opens this interval's rounds. `scheduled_partner` is the partner that the scheduler picked from all peers. With a graph or
+    /// classic rounds, this node picks random neighbours instead, and uses `scheduled_partner` only if it has none.
     pub(crate) fn open_timed_rounds(
         &mut self,
         state: &mut Replicated,
         now: Time,
-        drawn: NodeId,
+        scheduled_partner: NodeId,
         output: &mut Output,
     ) {
         let count = match (self.overlay.is_classic, &self.overlay.graph) {
-            (false, None) => return self.open_round(state, now, drawn, output),
+            (false, None) => return self.open_round(state, now, scheduled_partner, output),
             (false, Some(_)) => 1,
             (true, _) => state.config().fanout,
         };
-        // The scheduler prefers peers that have had no round. Record one for `drawn` even if it is not contacted, or it
+        // The scheduler prefers peers that have had no round. Record one for `scheduled_partner` even if it is not contacted, or it
         // would be drawn every time.
-        self.peers.record_round(drawn);
+        self.peers.record_round(scheduled_partner);
         let partners = self.random_neighbours(state, count);
-        for partner in partners.iter().chain(partners.is_empty().then_some(&drawn)) {
+        for partner in partners.iter().chain(partners.is_empty().then_some(&scheduled_partner)) {
             self.open_round(state, now, *partner, output);
         }
     }
@@ -190,11 +191,11 @@ impl Gossip {
             Carrier::Push => self.pushes_internal_writes(state.config()),
             Carrier::Round => state.config().eager,
         };
-        let forwards =
+        let should_forward =
             may_forward && is_eager && !overlay.is_default_mesh() && !is_rumor_from_round;
         let stamps =
             writes.iter().take_while(|_| overlay.keeps_arrivals).map(|it| it.stamp).collect();
-        let to_forward = if forwards { writes.to_vec() } else { Vec::new() };
+        let to_forward = if should_forward { writes.to_vec() } else { Vec::new() };
         ReceivedWrites { from, carrier, stamps, to_forward }
     }
 
@@ -202,11 +203,11 @@ impl Gossip {
     pub(crate) fn after_merge(
         &mut self,
         state: &mut Replicated,
-        incoming: ReceivedWrites,
+        received: ReceivedWrites,
         merged: &[Merge],
         output: &mut Output,
     ) {
-        let ReceivedWrites { from, carrier, stamps, to_forward } = incoming;
+        let ReceivedWrites { from, carrier, stamps, to_forward } = received;
         let first_arrivals =
             stamps.into_iter().zip(merged).filter(|(_, merge)| **merge != Merge::Known);
         let first_arrivals = first_arrivals.take(ARRIVALS_MAX - self.arrivals.len());

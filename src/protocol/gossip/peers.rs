@@ -57,11 +57,11 @@ pub(crate) struct Peer {
     pub(crate) sends_writes: bool,
     /// The origin under which the peer knows this node, according to its last handshake. The peer drops requests that
     /// this node sends under any other origin.
-    pub(crate) knows_as: Option<Origin>,
+    pub(crate) knows_us_as: Option<Origin>,
     /// Whether the peer is waiting for a full copy. It sends no data meanwhile.
     pub(crate) awaits_full_copy: bool,
     /// Whether the peer sends no data, because it is waiting for a full copy or has late writes.
-    pub(crate) withholds: bool,
+    pub(crate) withholds_data: bool,
     /// Whether this node accepts the data of the peer's current origin, and if not, why.
     pub(crate) clearance: Clearance,
     /// What this node's last handshake told the peer: the peer's origin, the `clearance` for that origin, and whether
@@ -70,41 +70,41 @@ pub(crate) struct Peer {
     /// When this node last requested a handshake from the peer.
     pub(crate) handshake_requested_at: Option<Time>,
     /// The number of handshake requests since the link last carried writes in both directions.
-    pub(crate) handshake_requests: u32,
+    pub(crate) handshake_request_count: u32,
     /// How often the peer did not know this node's roster entry, although the entry's Lamport counter equalled the
     /// peer's. The entry may then have lost to a concurrent write, so this node writes it again, at most
     /// `COUNTER_TIES_MAX` times.
-    pub(crate) counter_ties: u8,
+    pub(crate) counter_tie_count: u8,
     /// The mode in which a new cluster is to start, according to the peer's last handshake.
-    pub(crate) start: Start,
+    pub(crate) start_mode: Start,
     /// A number that identifies the peer's latest fold (`VersionVector::floor`), from its last handshake. A new number
     /// means that the peer has folded since.
     pub(crate) floor: u64,
     /// The peer's version vector when this node began to accept its writes. It is recorded only if this node had
     /// tombstones then. The peer builds every later delta from a state that has at least these dots.
-    pub(crate) held: VersionVector,
+    pub(crate) vector_at_open: VersionVector,
     /// Whether the peer has missed this node's latest fold, and must adopt it.
-    pub(crate) is_stale: bool,
+    pub(crate) must_adopt_fold: bool,
     /// The hash of the version vector that this node last reported to the peer for tombstone collection.
-    pub(crate) reported: Option<DigestHash>,
+    pub(crate) reported_hash: Option<DigestHash>,
     /// How many of this node's dots the peer lacked at its last digest, and when that was.
-    pub(crate) lacked: Option<(u64, Time)>,
+    pub(crate) last_lag: Option<(u64, Time)>,
     /// How many of this node's dots the peer had at that digest.
-    pub(crate) shared_dots: u64,
+    pub(crate) shared_dot_count: u64,
 }
 
 /// The live peers, and the order in which they become partners for rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    /// The sorted ids of the live peers. With `assumed`, it also lists this node and nodes that are down, because all
+    /// The sorted ids of the live peers. With `default_link`, it also lists this node and nodes that are down, because all
     /// nodes of a large simulation then share one list to save memory.
     ids: Arc<Vec<NodeId>>,
-    /// The state of each peer. `None` marks a node in `ids` that is not a live peer, which happens only with `assumed`.
+    /// The state of each peer. `None` marks a node in `ids` that is not a live peer, which happens only with `default_link`.
     links: BTreeMap<NodeId, Option<Peer>>,
     /// The state of every node in `ids` that has no entry in `links`. Only a simulation sets it; see [`Self::assume`].
-    assumed: Option<Peer>,
+    default_link: Option<Peer>,
     /// How many live peers have each round trip.
-    round_trips: BTreeMap<Duration, usize>,
+    round_trip_counts: BTreeMap<Duration, usize>,
     /// The peers of the current group (see `SHUFFLE_GROUP_MAX`) that have yet to get their round, and that group's
     /// index.
     permutation: Vec<NodeId>,
@@ -112,7 +112,7 @@ pub(crate) struct Peers {
     /// The extra time that timeouts get on slow links.
     pub(crate) slack: Slack,
     /// When the newest link came up.
-    pub(crate) last_up: Option<Time>,
+    pub(crate) last_link_up_at: Option<Time>,
 }
 
 /// One message of an eager push.
@@ -133,43 +133,51 @@ impl Peer {
             round_trip,
             accepts_writes: skips_handshake,
             sends_writes: skips_handshake,
-            knows_as: None,
+            knows_us_as: None,
             awaits_full_copy: false,
-            withholds: false,
+            withholds_data: false,
             clearance: Clearance::Unknown,
             sent_clearance: None,
             handshake_requested_at: None,
-            handshake_requests: 0,
-            counter_ties: 0,
-            start: Start::Untold,
+            handshake_request_count: 0,
+            counter_tie_count: 0,
+            start_mode: Start::Untold,
             floor: 0,
-            held: VersionVector::default(),
-            is_stale: false,
-            reported: None,
-            lacked: None,
-            shared_dots: 0,
+            vector_at_open: VersionVector::default(),
+            must_adopt_fold: false,
+            reported_hash: None,
+            last_lag: None,
+            shared_dot_count: 0,
         }
     }
 }
 
 impl Peers {
     /// Creates the peers of a simulated node that starts with working links to all of the sorted `ids` except `me`. One
-    /// shared state, `assumed`, stands for all links, and a link gets a copy of its own only when `live_mut` asks for
+    /// shared state, `default_link`, stands for all links, and a link gets a copy of its own only when `live_mut` asks for
     /// it.
     pub(super) fn assume(ids: Arc<Vec<NodeId>>, me: NodeId, round_trip: Duration) -> Self {
         Self {
-            round_trips: (ids.len() > 1).then(|| (round_trip, ids.len() - 1)).into_iter().collect(),
+            round_trip_counts: (ids.len() > 1)
+                .then(|| (round_trip, ids.len() - 1))
+                .into_iter()
+                .collect(),
             ids,
             links: [(me, None)].into(),
-            assumed: Some(Peer { has_had_round: true, ..Peer::new(round_trip, true) }),
+            default_link: Some(Peer { has_had_round: true, ..Peer::new(round_trip, true) }),
             ..Self::default()
         }
     }
 
     /// Adds a peer, or records its latest round trip. Returns whether the peer is new. With `skips_handshake`, a new
     /// link carries writes in both directions from the start.
-    pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, skips_handshake: bool) -> bool {
-        *self.round_trips.entry(round_trip).or_default() += 1;
+    pub(crate) fn add_or_update(
+        &mut self,
+        peer: NodeId,
+        round_trip: Duration,
+        skips_handshake: bool,
+    ) -> bool {
+        *self.round_trip_counts.entry(round_trip).or_default() += 1;
         if let Some(link) = self.live_mut(peer) {
             let former = std::mem::replace(&mut link.round_trip, round_trip);
             self.remove_round_trip(former);
@@ -183,14 +191,14 @@ impl Peers {
     }
 
     fn remove_round_trip(&mut self, round_trip: Duration) {
-        if let Some(count @ 2..) = self.round_trips.remove(&round_trip) {
-            self.round_trips.insert(round_trip, count - 1);
+        if let Some(count @ 2..) = self.round_trip_counts.remove(&round_trip) {
+            self.round_trip_counts.insert(round_trip, count - 1);
         }
     }
 
     /// Updates the slack that is added to timeouts, from the slowest live peer's round trip.
     pub(crate) fn update_slack(&mut self, now: Time) {
-        let slowest = self.round_trips.keys().next_back().copied();
+        let slowest = self.round_trip_counts.keys().next_back().copied();
         self.slack.update(now, slowest.unwrap_or_default());
     }
 
@@ -198,29 +206,29 @@ impl Peers {
     pub(crate) fn live(&self, peer: NodeId) -> Option<&Peer> {
         match self.links.get(&peer) {
             Some(link) => link.as_ref(),
-            None => self.assumed.as_ref().filter(|_| self.ids.binary_search(&peer).is_ok()),
+            None => self.default_link.as_ref().filter(|_| self.ids.binary_search(&peer).is_ok()),
         }
     }
 
     /// Whether a live peer knows this node under `origin`.
-    pub(crate) fn knows(&self, peer: NodeId, origin: Origin) -> bool {
-        self.live(peer).is_some_and(|link| link.knows_as == Some(origin))
+    pub(crate) fn knows_us_as(&self, peer: NodeId, origin: Origin) -> bool {
+        self.live(peer).is_some_and(|link| link.knows_us_as == Some(origin))
     }
 
     /// Whether any live peer already had both dots when this node began to accept its writes, according to
-    /// `Peer::held`.
-    pub(crate) fn held_both(&self, one: Dot, other: Dot) -> bool {
+    /// `Peer::vector_at_open`.
+    pub(crate) fn any_had_both(&self, one: Dot, other: Dot) -> bool {
         let mut links = self.ids().filter_map(|peer| self.live(peer));
-        links.any(|link| link.held.contains(one) && link.held.contains(other))
+        links.any(|link| link.vector_at_open.contains(one) && link.vector_at_open.contains(other))
     }
 
     pub(crate) fn live_mut(&mut self, peer: NodeId) -> Option<&mut Peer> {
         self.ids.binary_search(&peer).ok()?;
-        self.links.entry(peer).or_insert_with(|| self.assumed.clone()).as_mut()
+        self.links.entry(peer).or_insert_with(|| self.default_link.clone()).as_mut()
     }
 
     pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
-        self.links.values_mut().flatten().chain(&mut self.assumed)
+        self.links.values_mut().flatten().chain(&mut self.default_link)
     }
 
     fn live_peers(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
@@ -228,7 +236,7 @@ impl Peers {
         let mut links = self.links.iter().peekable();
         self.ids.iter().filter_map(move |id| {
             let entry = links.next_if(|(linked, _)| *linked == id);
-            let link = entry.map_or(&self.assumed, |(_, link)| link);
+            let link = entry.map_or(&self.default_link, |(_, link)| link);
             Some((*id, link.as_ref()?))
         })
     }
@@ -255,10 +263,10 @@ impl Peers {
     }
 
     /// Removes a peer. Returns whether it was up.
-    pub(crate) fn down(&mut self, peer: NodeId) -> bool {
+    pub(crate) fn remove(&mut self, peer: NodeId) -> bool {
         let Some(round_trip) = self.live(peer).map(|it| it.round_trip) else { return false };
         self.remove_round_trip(round_trip);
-        if self.assumed.is_some() {
+        if self.default_link.is_some() {
             self.links.insert(peer, None);
         } else {
             self.links.remove(&peer);
@@ -268,7 +276,7 @@ impl Peers {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.round_trips.is_empty()
+        self.round_trip_counts.is_empty()
     }
 
     /// Returns the live peers, in id order.
@@ -307,20 +315,21 @@ impl Peers {
     /// Refills the permutation with the next group's ids, in random order. With n groups, group i has every n-th id,
     /// starting at index i. A node begins with a random group.
     fn shuffle_next_group(&mut self, rng: &mut fastrand::Rng) {
-        let groups = self.ids.len().div_ceil(SHUFFLE_GROUP_MAX);
+        let group_count = self.ids.len().div_ceil(SHUFFLE_GROUP_MAX);
         let group_index = match self.group_index {
-            None if groups > 1 => rng.usize(..groups),
-            last => last.map_or(0, |it| (it + 1) % groups),
+            None if group_count > 1 => rng.usize(..group_count),
+            last => last.map_or(0, |it| (it + 1) % group_count),
         };
         self.group_index = Some(group_index);
-        self.permutation = self.ids.iter().skip(group_index).step_by(groups).copied().collect();
+        self.permutation =
+            self.ids.iter().skip(group_index).step_by(group_count).copied().collect();
         rng.shuffle(&mut self.permutation);
     }
 
     /// Returns the default relay window: half of the shortest round trip to a peer. The shortest is used because load
     /// only ever inflates a measured round trip.
     pub(crate) fn relay_window(&self) -> Duration {
-        let hop = self.round_trips.keys().next().map(|shortest| *shortest / 2);
+        let hop = self.round_trip_counts.keys().next().map(|shortest| *shortest / 2);
         hop.filter(|hop| *hop >= RELAY_WINDOW_MIN).unwrap_or_default().min(RELAY_WINDOW_MAX)
     }
 
@@ -337,8 +346,9 @@ impl Peers {
 
     /// Returns the messages with which `me` relays a push to `span`.
     pub(crate) fn relay_legs(&self, me: NodeId, span: Span, fanout: usize) -> Vec<Leg> {
-        let from = self.ids[self.ids.partition_point(|id| *id < span.first)..].iter().copied();
-        let within = from.take_while(|id| span.contains(*id));
+        let ids_from_first =
+            self.ids[self.ids.partition_point(|id| *id < span.first)..].iter().copied();
+        let within = ids_from_first.take_while(|id| span.contains(*id));
         let rest: Vec<_> = within.filter(|id| *id != me && self.is_receiver(*id)).collect();
         if rest.len() <= fanout {
             Leg::direct(rest, true)
@@ -347,16 +357,16 @@ impl Peers {
         }
     }
 
-    /// Returns the number of hubs for a write, when `nodes` exceeds the fan-out: about √`nodes`, at least 2, but no
+    /// Returns the number of hubs for a write, when `node_count` exceeds the fan-out: about √`node_count`, at least 2, but no
     /// more than the fan-out.
-    pub(crate) fn hubs(nodes: usize, fanout: usize) -> usize {
-        nodes.isqrt().max(2).min(fanout.max(1))
+    pub(crate) fn hub_count(node_count: usize, fanout: usize) -> usize {
+        node_count.isqrt().max(2).min(fanout.max(1))
     }
 
     /// Cuts sorted ids into spans, and returns one message per hub. If `me` is a hub, the result includes the messages
     /// to its own span.
     fn legs_via_hubs(me: NodeId, nodes: &[NodeId], fanout: usize) -> Vec<Leg> {
-        let span_count = Self::hubs(nodes.len(), fanout);
+        let span_count = Self::hub_count(nodes.len(), fanout);
         let mut legs = Vec::new();
         for span in nodes.chunks(nodes.len().div_ceil(span_count)) {
             let (hub, rest) = (span[0], &span[1..]);
@@ -395,7 +405,7 @@ mod tests {
     fn peers(me: u128, count: u128) -> Peers {
         let mut peers = Peers::default();
         for id in (1..=count).filter(|id| *id != me) {
-            peers.up(NodeId(id), Duration::from_millis(2), true);
+            peers.add_or_update(NodeId(id), Duration::from_millis(2), true);
         }
         peers
     }
@@ -458,8 +468,8 @@ mod tests {
                 .collect();
             assert_eq!(met.len(), 8);
         }
-        peers.down(NodeId(5));
-        peers.up(NodeId(20), Duration::ZERO, true);
+        peers.remove(NodeId(5));
+        peers.add_or_update(NodeId(20), Duration::ZERO, true);
         assert_eq!(peers.next_partner(&mut rng), Some(NodeId(20)), "a new peer comes first");
     }
 
@@ -473,7 +483,7 @@ mod tests {
                 Peers::default(),
                 Peers::assume(Arc::new((1..=count).map(NodeId).collect()), me, trip),
             ];
-            model.keys().for_each(|id| assert!(both[0].up(*id, trip, true)));
+            model.keys().for_each(|id| assert!(both[0].add_or_update(*id, trip, true)));
             for _ in 0..100 {
                 let peer = NodeId(rng.u128(2..count + 4));
                 let trip = rng.bool().then(|| Duration::from_millis(rng.u64(2..12)));
@@ -481,8 +491,8 @@ mod tests {
                 model.extend(trip.map(|it| (peer, it)));
                 for peers in &mut both {
                     match trip {
-                        Some(trip) => assert_eq!(peers.up(peer, trip, true), !was_up),
-                        None => assert_eq!(peers.down(peer), was_up),
+                        Some(trip) => assert_eq!(peers.add_or_update(peer, trip, true), !was_up),
+                        None => assert_eq!(peers.remove(peer), was_up),
                     }
                     assert!(peers.ids().eq(model.keys().copied()));
                     assert_eq!(

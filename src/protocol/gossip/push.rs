@@ -85,7 +85,7 @@ pub(crate) struct Pushes {
 
 impl Pushes {
     /// Invalidates the cached route after a peer has come or gone, or its round trip has changed.
-    pub(crate) fn reroute(&mut self) {
+    pub(crate) fn invalidate_route(&mut self) {
         self.route = None;
     }
 
@@ -110,7 +110,7 @@ impl Pushes {
 
     /// Moves held-back pushes into `output`, so that later writes can be batched with them.
     #[inline]
-    pub(crate) fn restore_held(&mut self, output: &mut Output) {
+    pub(crate) fn restore_held_back(&mut self, output: &mut Output) {
         if !self.held_back.is_empty() {
             output.send.splice(..0, self.held_back.drain(..));
         }
@@ -120,7 +120,7 @@ impl Pushes {
     /// be sent, and starts the next pause if any is a push. Also schedules the withdrawal check for a large push. Call
     /// it last, before the output is processed.
     pub(crate) fn hold_back(&mut self, now: Time, output: &mut Output) {
-        self.restore_held(output);
+        self.restore_held_back(output);
         let is_push = |send: &Send| {
             send.lane == Lane::Push && matches!(send.envelope.message, Message::Push { .. })
         };
@@ -235,7 +235,7 @@ impl Gossip {
             // per hub. Bypass the hubs unless they need fewer copies.
             if striped_count > 0
                 && receivers.len() - striped_count
-                    < Peers::hubs(receivers.len(), state.config().fanout)
+                    < Peers::hub_count(receivers.len(), state.config().fanout)
             {
                 return self.push_to(state, &receivers, write, output);
             }
@@ -265,10 +265,11 @@ impl Gossip {
         output: &mut Output,
     ) {
         // A shard without a roster never collects tombstones, so the problem below cannot occur there.
-        let only_winners = state.config().roster;
+        let relays_only_winners = state.config().roster;
         #[cfg(test)]
-        let only_winners = only_winners && !state.has_injected_bug(InjectedBug::RelaysLosers);
-        if only_winners {
+        let relays_only_winners =
+            relays_only_winners && !state.has_injected_bug(InjectedBug::RelaysLosers);
+        if relays_only_winners {
             // Relay only the writes that won their merge here. A write may have lost to a tombstone that another node
             // has already collected. If the write reached that node, it would revive the deleted key.
             let mut merged = merged.into_iter();
@@ -286,12 +287,12 @@ impl Gossip {
     /// Drops the received writes that would add too many gaps or origins to the version vector. A round delivers them
     /// later.
     pub(crate) fn drop_fragmenting_writes(&self, state: &mut Replicated, writes: &mut Vec<Write>) {
-        let sent = writes.len();
+        let received_count = writes.len();
         writes.retain(|write| {
             let seqs = (write.first_seq(), write.last_dot().seq);
             state.vector().leaves_room_for(write.stamp.origin, seqs)
         });
-        state.counters_mut().writes_crowded_out += (sent - writes.len()) as u64;
+        state.counters_mut().writes_crowded_out += (received_count - writes.len()) as u64;
     }
 
     /// Pushes a write straight to these peers, and lets them exchange it in stripes if it is large enough.

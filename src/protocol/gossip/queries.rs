@@ -62,7 +62,7 @@ impl DotQueries {
         dot: Option<Dot>,
         output: &mut Output,
     ) {
-        let lacking = dot.filter(|dot| !state.holds(*dot));
+        let lacking = dot.filter(|dot| !state.holds_up_to(*dot));
         send_answer(state, peer, round, lacking.is_none(), output);
         if let Some(dot) = lacking {
             push_bounded(&mut self.answered_no, (peer, round, dot, state.now()));
@@ -71,13 +71,13 @@ impl DotQueries {
 
     /// Sends the second answers for the writes that have arrived, and forgets expired queries.
     pub(crate) fn confirm_arrivals(&mut self, state: &Replicated, output: &mut Output) {
-        self.answered_no.retain(|&(peer, round, dot, since)| {
-            let (is_unexpired, holds) =
-                (state.now().since(since) < QUERY_LIFETIME, state.holds(dot));
-            if is_unexpired && holds {
+        self.answered_no.retain(|&(peer, round, dot, answered_at)| {
+            let (is_unexpired, has_write) =
+                (state.now().since(answered_at) < QUERY_LIFETIME, state.holds_up_to(dot));
+            if is_unexpired && has_write {
                 send_answer(state, peer, round, true, output);
             }
-            is_unexpired && !holds
+            is_unexpired && !has_write
         });
     }
 
@@ -87,11 +87,11 @@ impl DotQueries {
         &mut self,
         peer: NodeId,
         round: RoundId,
-        holds: bool,
+        has_write: bool,
     ) -> Option<Token> {
         let index = self.sent.iter().rposition(|(to, id, _)| (*to, *id) == (peer, round))?;
         let (_, _, requester) = self.sent[index];
-        if holds || !requester.awaits_yes {
+        if has_write || !requester.awaits_yes {
             self.sent.remove(index);
         }
         Some(requester.token)
@@ -111,12 +111,18 @@ fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
     queue.push_back(item);
 }
 
-fn send_answer(state: &Replicated, peer: NodeId, round: RoundId, holds: bool, output: &mut Output) {
+fn send_answer(
+    state: &Replicated,
+    peer: NodeId,
+    round: RoundId,
+    has_write: bool,
+    output: &mut Output,
+) {
     let (hash, fingerprint) = state.summary();
     state.sender().send(
         peer,
         Lane::Push,
-        Message::Answer { round, covers: holds, hash, fingerprint },
+        Message::Answer { round, covers: has_write, hash, fingerprint },
         output,
     );
 }

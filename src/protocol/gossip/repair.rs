@@ -44,28 +44,28 @@ pub(crate) struct Repair {
     /// The peer and round whose delta is being compared.
     round: Option<(NodeId, RoundId)>,
     damage_reported_at: Option<Time>,
-    repaired_cells: usize,
+    repaired_cell_count: usize,
     /// In strong mode, the voters whose cells differ from this node's.
-    differing: BTreeSet<NodeId>,
+    differing_peers: BTreeSet<NodeId>,
 }
 
 impl Repair {
     /// Cancels the repair in progress, and forgets all differences.
     pub(crate) fn give_up(&mut self) {
         self.round = None;
-        self.differing.clear();
+        self.differing_peers.clear();
     }
 
     /// Records that `peer` holds the same cells as this node.
     pub(crate) fn record_match(&mut self, peer: NodeId) {
-        self.differing.remove(&peer);
+        self.differing_peers.remove(&peer);
     }
 }
 
 impl Gossip {
     /// Compares the writes of a repair round with the local cells, and repairs differences. Skips dots that this node
     /// has not seen.
-    pub(crate) fn compare(
+    pub(crate) fn compare_and_repair(
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
@@ -82,11 +82,11 @@ impl Gossip {
             }
             let dots = (write.seq..).map(|seq| Dot { seq, ..write.dot() });
             for (dot, cell) in dots.zip(&write.cells) {
-                if !state.context().contains(dot) {
+                if !state.causal_context().contains(dot) {
                     continue;
                 }
                 if state.store_mut().repair(write.stamp, dot.seq, cell) {
-                    self.repair.repaired_cells += 1;
+                    self.repair.repaired_cell_count += 1;
                     state.touch(&cell.key);
                     if state.has_journal() {
                         output.append.repaired(write.stamp, dot.seq, cell);
@@ -101,7 +101,7 @@ impl Gossip {
     }
 
     /// Finishes the repair, if the delta that has just completed belongs to it.
-    pub(crate) fn finish_comparison(
+    pub(crate) fn finish_repair(
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
@@ -110,7 +110,7 @@ impl Gossip {
     ) {
         if self.repair.round.take_if(|current| *current == (peer, round)).is_some() {
             state.store_mut().recompute_fingerprint();
-            output.events.push(Event::Repaired { peer, cells: self.repair.repaired_cells });
+            output.events.push(Event::Repaired { peer, cells: self.repair.repaired_cell_count });
         }
     }
 
@@ -136,14 +136,14 @@ impl Gossip {
     }
 
     /// Starts comparing all cells with those of a peer.
-    pub(crate) fn begin_comparison(
+    pub(crate) fn begin_repair(
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
         output: &mut Output,
     ) {
         let round = self.request_all(state, peer, output);
-        (self.repair.round, self.repair.repaired_cells) = (Some((peer, round)), 0);
+        (self.repair.round, self.repair.repaired_cell_count) = (Some((peer, round)), 0);
     }
 
     /// Requests all of a peer's cells, by opening a round with an empty digest.
@@ -165,12 +165,16 @@ impl Gossip {
 
     /// Records that a peer's cells differ. At the first difference with that peer, recomputes this node's fingerprint.
     /// If the cached one was wrong, forgets all differences and returns false.
-    pub(crate) fn confirms_damage(&mut self, state: &mut Replicated, peer: NodeId) -> bool {
-        if self.repair.differing.insert(peer) {
+    pub(crate) fn record_and_confirm_difference(
+        &mut self,
+        state: &mut Replicated,
+        peer: NodeId,
+    ) -> bool {
+        if self.repair.differing_peers.insert(peer) {
             let before = state.store().fingerprint();
             state.store_mut().recompute_fingerprint();
             if state.store().fingerprint() != before {
-                self.repair.differing.clear();
+                self.repair.differing_peers.clear();
                 return false;
             }
         }
@@ -178,8 +182,8 @@ impl Gossip {
     }
 
     /// Returns the peers whose cells were found to differ.
-    pub(crate) fn differing(&self) -> impl Iterator<Item = NodeId> {
-        self.repair.differing.iter().copied()
+    pub(crate) fn differing_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.repair.differing_peers.iter().copied()
     }
 
     /// Forgets that a peer's cells differed.
@@ -213,13 +217,13 @@ mod tests {
         gossip.repair.round = Some((peer, round));
         let mut output = Output::default();
         for seq in 1..=20 {
-            state.hold_dot(Dot { origin, seq });
+            state.add_dot(Dot { origin, seq });
             let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin };
             let content = Content::from(&vec![7; 1 << 20][..]);
             let write = Write::new(stamp, seq, [CellWrite::whole_key(&*seq.to_string(), content)]);
-            gossip.compare(&mut state, peer, round, &[write], &mut output);
+            gossip.compare_and_repair(&mut state, peer, round, &[write], &mut output);
         }
-        assert_eq!((gossip.repair.repaired_cells, state.store().keys_live()), (20, 20));
+        assert_eq!((gossip.repair.repaired_cell_count, state.store().keys_live()), (20, 20));
         let longest = output.append.pieces().map(<[u8]>::len).max().unwrap();
         assert!(longest < 3 << 20, "{longest} bytes");
     }

@@ -100,11 +100,11 @@ impl Gossip {
         output: &mut Output,
     ) {
         let strategy = state.config().strategy;
-        self.open_round_by(strategy, state, now, peer, output);
+        self.open_round_with_strategy(strategy, state, now, peer, output);
     }
 
     /// Like [`Self::open_round`], but with `strategy` instead of the configured one.
-    pub(crate) fn open_round_by(
+    pub(crate) fn open_round_with_strategy(
         &mut self,
         strategy: Strategy,
         state: &mut Replicated,
@@ -180,27 +180,31 @@ impl Gossip {
     }
 
     /// Records that `peer` lacks this many of this node's dots.
-    fn record_lag(&mut self, state: &Replicated, now: Time, peer: NodeId, lacked_dots: u64) {
+    fn record_lag(&mut self, state: &Replicated, now: Time, peer: NodeId, lacked_dot_count: u64) {
         if let Some(link) = self.peers.live_mut(peer) {
-            link.lacked = Some((lacked_dots, now));
-            link.shared_dots = state.vector().dots().saturating_sub(lacked_dots);
+            link.last_lag = Some((lacked_dot_count, now));
+            link.shared_dot_count = state.vector().dots().saturating_sub(lacked_dot_count);
         }
     }
 
     /// Returns how many of this node's dots a live peer lacked at its last digest, and when that was. Returns `None`
     /// before its first digest.
     pub(crate) fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
-        self.peers.live(peer)?.lacked
+        self.peers.live(peer)?.last_lag
     }
 
     /// Returns an upper bound on the dots that `peer` lacks: those that it lacked at its last digest, plus all that
     /// this node has gained since.
     pub(crate) fn lag_max(&self, state: &Replicated, peer: NodeId) -> u64 {
         let link = self.peers.live(peer);
-        let lacked = link.and_then(|it| it.lacked).map_or(0, |(dots, _)| dots);
-        // A fold removes dots from our vector. Its count can then fall below `shared_dots`, although the peer has
-        // received nothing. So report at least `lacked`.
-        state.vector().dots().saturating_sub(link.map_or(0, |it| it.shared_dots)).max(lacked)
+        let lacked_dot_count = link.and_then(|it| it.last_lag).map_or(0, |(dots, _)| dots);
+        // A fold removes dots from our vector. Its count can then fall below `shared_dot_count`, although the peer has
+        // received nothing. So report at least `lacked_dot_count`.
+        state
+            .vector()
+            .dots()
+            .saturating_sub(link.map_or(0, |it| it.shared_dot_count))
+            .max(lacked_dot_count)
     }
 
     /// Returns this node's digest, and records that `peer` may answer it with a delta.
@@ -239,8 +243,8 @@ impl Gossip {
         interest: Interest,
         output: &mut Output,
     ) {
-        if let Err(why) = state.validate_peer_vector(&theirs) {
-            return self.on_violation(state, peer, why, output);
+        if let Err(violation) = state.validate_peer_vector(&theirs) {
+            return self.on_violation(state, peer, violation, output);
         }
         // A peer that repairs damage sends an empty digest to get all cells (see `repair`). So an empty digest says
         // nothing about the peer's lag.
@@ -274,7 +278,7 @@ impl Gossip {
         let link = self.peers.live(peer);
         let wants_full_copy = link.is_some_and(|link| link.awaits_full_copy);
         let may_send = !state.config().roster || link.is_some_and(|link| link.sends_writes);
-        if self.exchanges.position(peer, round).is_some() || !may_send {
+        if self.exchanges.outgoing_index(peer, round).is_some() || !may_send {
             return false;
         }
         let captured = state.capture(wants_full_copy);
@@ -285,14 +289,14 @@ impl Gossip {
         // although it still stores their cells. Comparing vectors misses those cells, so add them for a peer that wants
         // everything.
         if state.vector().floor() > 0 && (wants_full_copy || theirs.is_empty()) {
-            exchange.include(&state.store().folded_dots(state.vector()).without(theirs));
+            exchange.add_dots(&state.store().folded_dots(state.vector()).without(theirs));
         }
-        exchange.estimate(state.store());
+        exchange.estimate_size(state.store());
         let Some(chunk) = exchange.next_chunk(state.store(), state.config().delta_bytes_max) else {
             return false;
         };
         let is_last = chunk.captured.is_some();
-        if !is_last && !self.exchanges.has_room(peer, now) {
+        if !is_last && !self.exchanges.may_send_multi_chunk(peer, now) {
             return false;
         }
         let digest = sends_digest.then(|| self.prepare_digest(state, peer, round));
@@ -315,7 +319,7 @@ impl Gossip {
         output: &mut Output,
     ) {
         let sender = state.sender();
-        let Some(index) = self.exchanges.position(peer, round) else { return };
+        let Some(index) = self.exchanges.outgoing_index(peer, round) else { return };
         loop {
             let (_, exchange) = &mut self.exchanges.outgoing[index];
             if exchange.is_overrun() {
@@ -344,11 +348,11 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
-        why: ProtocolViolation,
+        violation: ProtocolViolation,
         output: &mut Output,
     ) {
-        if !state.record_amnesia(&why) {
-            self.quarantine(state, peer, why, output);
+        if !state.record_amnesia(&violation) {
+            self.quarantine(state, peer, violation, output);
         }
     }
 
@@ -361,7 +365,7 @@ impl Gossip {
         round: RoundId,
         output: &mut Output,
     ) {
-        let Some(index) = self.exchanges.position(peer, round) else { return };
+        let Some(index) = self.exchanges.outgoing_index(peer, round) else { return };
         let (_, exchange) = &mut self.exchanges.outgoing[index];
         exchange.add_credit(now + PATIENCE);
         self.send_chunks(state, peer, round, output);
@@ -387,7 +391,7 @@ impl Gossip {
         round: RoundId,
         output: &mut Output,
     ) {
-        if self.exchanges.decline(peer, round) {
+        if self.exchanges.on_declined(peer, round) {
             self.send_decline(state, peer, round, output);
         }
     }
@@ -407,7 +411,7 @@ impl Gossip {
 
     /// Opens rounds with the postponed peers, unless a multi-chunk delta is still arriving.
     fn open_postponed_rounds(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
-        if self.exchanges.is_receiving_bulk(now) {
+        if self.exchanges.is_receiving_multi_chunk(now) {
             return;
         }
         for peer in self.exchanges.take_postponed() {
@@ -436,7 +440,7 @@ impl Gossip {
     }
 
     /// Records a received chunk whose writes were applied, and gives the sender credit for another. `load` is the
-    /// chunk's size, and `new_writes` counts its writes that this node lacked.
+    /// chunk's size, and `new_write_count` counts its writes that this node lacked.
     ///
     /// Once all chunks have arrived, returns the sender's `Captured` vector and the completed delta.
     pub(crate) fn track_chunk(
@@ -445,22 +449,22 @@ impl Gossip {
         PeerRound { peer, round }: PeerRound,
         chunk: Chunk,
         load: Load,
-        new_writes: usize,
+        new_write_count: usize,
         output: &mut Output,
     ) -> Option<(Captured, CompletedDelta)> {
         let now = state.now();
         let index = match self.exchanges.track_chunk(peer, round, &chunk, now) {
             ChunkAction::Track(index) => index,
             ChunkAction::Ignore => return None,
-            ChunkAction::Declined => {
+            ChunkAction::Decline => {
                 self.send_decline(state, peer, round, output);
                 return None;
             }
         };
         let Chunk { number, captured, load: expected, .. } = chunk;
         let (_, incoming) = &mut self.exchanges.incoming[index];
-        incoming.writes += new_writes;
-        incoming.received(load, expected);
+        incoming.new_write_count += new_write_count;
+        incoming.record_received(load, expected);
         let Some(captured) = incoming.record_applied(number, captured, now) else {
             // `Filling` reports the progress of a multi-chunk delta.
             output.events.extend(self.exchanges.progress().map(Event::Filling));
@@ -477,7 +481,7 @@ impl Gossip {
     pub(crate) fn record_refused(&mut self, peer: NodeId, round: RoundId, refused: &VersionVector) {
         for (from, delta) in &mut self.exchanges.incoming {
             if (*from, delta.round) == (peer, round) {
-                delta.refused.merge(refused);
+                delta.refused_dots.merge(refused);
             }
         }
     }
@@ -495,7 +499,7 @@ impl Gossip {
         vector: VersionVector,
         output: &mut Output,
     ) {
-        awaited.merge(&delta.incoming.refused);
+        awaited.merge(&delta.incoming.refused_dots);
         self.exchanges.deferred.insert(delta.peer, Deferred { awaited, vector });
         self.merge_deferred_vectors(state, output);
     }
@@ -506,7 +510,7 @@ impl Gossip {
         self.exchanges.deferred.retain(|_, Deferred { awaited, vector }| {
             let is_ready = state.has_all(awaited);
             if is_ready {
-                state.hold(vector, output);
+                state.merge_peer_vector(vector, output);
             }
             !is_ready
         });
@@ -523,7 +527,7 @@ impl Gossip {
     ) -> bool {
         let vector_check = state.validate_peer_vector(&captured.vector);
         let result = vector_check.and_then(|()| state.validate_capture(captured));
-        result.map_err(|why| self.on_violation(state, peer, why, output)).is_ok()
+        result.map_err(|violation| self.on_violation(state, peer, violation, output)).is_ok()
     }
 
     /// Ends a complete delta: reports it (`Event::Filled`), finishes the repair if the delta was part of one, opens
@@ -538,8 +542,8 @@ impl Gossip {
         let CompletedDelta { peer, incoming, has_credit_stream } = delta;
         let round = incoming.round;
         state.counters_mut().deltas_filled += 1;
-        output.events.push(Event::Filled { peer, round, writes: incoming.writes });
-        self.finish_comparison(state, peer, round, output);
+        output.events.push(Event::Filled { peer, round, writes: incoming.new_write_count });
+        self.finish_repair(state, peer, round, output);
         if incoming.is_multi_chunk() {
             self.open_postponed_rounds(state, now, output);
         }

@@ -20,16 +20,16 @@ impl Gossip {
     /// gossip at the same instants. Experiments with *classic* rounds want exactly that, and use the next multiple of
     /// the interval.
     pub(crate) fn start_rounds(&mut self, state: &mut Replicated, now: Time) {
-        if self.next_round.is_none() {
+        if self.next_round_at.is_none() {
             let interval = state.config().interval;
             let random_start = now + interval.mul_f64(state.rng().f64());
-            self.next_round =
+            self.next_round_at =
                 Some(self.overlay.next_classic_round(now, interval).unwrap_or(random_start));
         }
     }
 
     pub(crate) fn is_round_due(&self, now: Time) -> bool {
-        self.next_round.is_some_and(|at| at <= now)
+        self.next_round_at.is_some_and(|at| at <= now)
     }
 
     /// Opens the round that is due, and schedules the next. A node that is alone or resyncing has no partner.
@@ -40,7 +40,7 @@ impl Gossip {
         output: &mut Output,
     ) -> Option<Partner> {
         let interval = state.config().interval;
-        self.next_round =
+        self.next_round_at =
             Some(self.overlay.next_classic_round(now, interval).unwrap_or(now + interval));
         if state.integrity().is_resyncing() {
             return None;
@@ -58,8 +58,8 @@ impl Gossip {
     /// Applies a changed interval and fan-out from the configuration: chooses the push targets anew, and reschedules
     /// the next round.
     pub(crate) fn retune(&mut self, state: &mut Replicated) {
-        self.pushes.reroute();
-        if self.next_round.take().is_some() {
+        self.pushes.invalidate_route();
+        if self.next_round_at.take().is_some() {
             self.start_rounds(state, state.now());
         }
     }

@@ -18,7 +18,7 @@ use crate::protocol::transfer::PaddingBudget;
 use crate::protocol::wire::boundary::Output;
 
 /// How often a running sync is checked.
-const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Monitoring ends after this long without a delta or a new peer that holds the data.
 const IDLE_TIME: Duration = Duration::from_secs(3);
@@ -37,9 +37,9 @@ const PADDING_TO_DATA_RATIO_MAX: f32 = 3.0;
 #[derive(Debug, Default)]
 pub(super) struct SyncMonitor {
     /// How many dots each peer had at its handshake, as a measure of how much data it has.
-    dots_by_peer: BTreeMap<NodeId, u64>,
+    dot_counts: BTreeMap<NodeId, u64>,
     /// When the sync is next checked.
-    pub(super) review_at: Time,
+    pub(super) check_at: Time,
     /// When the monitoring ends, if no sync is running then.
     expires_at: Time,
     has_switched: bool,
@@ -48,17 +48,22 @@ pub(super) struct SyncMonitor {
 impl Gossip {
     /// Records the number of dots that a peer holds, if this replica needs a full sync. The first such call starts the
     /// monitoring.
-    pub(crate) fn record_holder(&mut self, state: &Replicated, peer: NodeId, dots: u64) {
+    pub(crate) fn record_possible_source(
+        &mut self,
+        state: &Replicated,
+        peer: NodeId,
+        dot_count: u64,
+    ) {
         let lacks_all = || {
             state.integrity().is_resyncing()
-                || !state.store().has_data() && dots > state.vector().dots()
+                || !state.store().has_data() && dot_count > state.vector().dots()
         };
         // Measuring links needs the node's `Transfers`. `is_attached` says whether this shard uses them.
         if self.sync_monitor.is_some() || state.transfers().is_attached() && lacks_all() {
             let monitor = self.sync_monitor.get_or_insert_default();
-            monitor.dots_by_peer.insert(peer, dots);
-            (monitor.review_at, monitor.expires_at) =
-                (state.now() + REVIEW_INTERVAL, state.now() + IDLE_TIME);
+            monitor.dot_counts.insert(peer, dot_count);
+            (monitor.check_at, monitor.expires_at) =
+                (state.now() + CHECK_INTERVAL, state.now() + IDLE_TIME);
         }
     }
 
@@ -69,8 +74,8 @@ impl Gossip {
         now: Time,
         output: &mut Output,
     ) -> Option<NodeId> {
-        let monitor = self.sync_monitor.as_mut().filter(|it| it.review_at <= now)?;
-        monitor.review_at = now + REVIEW_INTERVAL;
+        let monitor = self.sync_monitor.as_mut().filter(|it| it.check_at <= now)?;
+        monitor.check_at = now + CHECK_INTERVAL;
         let Some((source, total_bytes, remaining_bytes)) = sync_progress(&self.exchanges, state)
         else {
             self.sync_monitor.take_if(|it| it.expires_at <= now);
@@ -78,10 +83,10 @@ impl Gossip {
         };
         monitor.expires_at = now + IDLE_TIME;
         let (source_rate, source_dots) =
-            (state.transfers().incoming_rate(source), *monitor.dots_by_peer.get(&source)?);
-        // `self.source` is set while this replica fetches a full copy to join with its own data. Only a resyncing
+            (state.transfers().incoming_rate(source), *monitor.dot_counts.get(&source)?);
+        // `self.full_copy_source` is set while this replica fetches a full copy to join with its own data. Only a resyncing
         // replica may then switch to another peer.
-        let is_source_fixed = self.source.is_some() && !state.integrity().is_resyncing();
+        let is_source_fixed = self.full_copy_source.is_some() && !state.integrity().is_resyncing();
         // Measuring is not worthwhile if the rest is hardly larger than the padding.
         let remaining_bytes_min =
             (REMAINING_SECONDS_MIN * source_rate).max(2.0 * PaddingBudget::SMALL.bytes as f32);
@@ -89,9 +94,10 @@ impl Gossip {
             return None;
         }
         let nearest = monitor.candidates(&self.peers, source, source_dots);
-        // `measure` returns a peer's rate if it is known. Otherwise it requests padding, and a later check gets the
+        // `measure_rate` returns a peer's rate if it is known. Otherwise it requests padding, and a later check gets the
         // result.
-        let mut measure = |peer| state.transfers_mut().measure(now, peer, PaddingBudget::SMALL);
+        let mut measure_rate =
+            |peer| state.transfers_mut().measure_rate_from(now, peer, PaddingBudget::SMALL);
         // Whether a whole copy at `rate` takes under half as long as the rest at `current_rate`.
         let is_worth_switching = |rate: f32, current_rate: f32| {
             rate * remaining_bytes > 2.0 * current_rate * total_bytes
@@ -99,23 +105,23 @@ impl Gossip {
         let rates = nearest
             .iter()
             .take(CANDIDATES_MAX)
-            .filter_map(|(_, peer)| Some((measure(*peer)?, *peer)));
-        let (rate, faster) = rates
+            .filter_map(|(_, peer)| Some((measure_rate(*peer)?, *peer)));
+        let (rate, fastest_peer) = rates
             .max_by(|(one, _), (other, _)| one.total_cmp(other))
             .filter(|(rate, _)| is_worth_switching(*rate, source_rate))?;
         // Measure the source too. If its padding arrives much faster than its data, the link is not the bottleneck, and
         // another peer would not help.
-        let source_padding_rate = measure(source)?;
+        let source_padding_rate = measure_rate(source)?;
         let is_link_the_bottleneck = source_padding_rate < PADDING_TO_DATA_RATIO_MAX * source_rate;
         if !(is_link_the_bottleneck && is_worth_switching(rate, source_padding_rate)) {
             return None;
         }
         monitor.has_switched = true;
         self.abort_sync(state, now, source, output);
-        Some(faster)
+        Some(fastest_peer)
     }
 
-    /// Declines and drops the deltas that are arriving from `source`, so that another peer's delta can begin at once.
+    /// Declines and drops the deltas that are arriving from `full_copy_source`, so that another peer's delta can begin at once.
     fn abort_sync(
         &mut self,
         state: &mut Replicated,
@@ -136,8 +142,8 @@ impl Gossip {
 }
 
 impl SyncMonitor {
-    /// Returns the peers that could replace `source`, with their round trips, nearest first. Such a peer has at least
-    /// 90% as many dots as `source`, this node accepts its writes, and it is not waiting for a full copy itself.
+    /// Returns the peers that could replace `full_copy_source`, with their round trips, nearest first. Such a peer has at least
+    /// 90% as many dots as `full_copy_source`, this node accepts its writes, and it is not waiting for a full copy itself.
     fn candidates(
         &self,
         peers: &Peers,
@@ -145,7 +151,7 @@ impl SyncMonitor {
         source_dots: u64,
     ) -> Vec<(Duration, NodeId)> {
         let holders = self
-            .dots_by_peer
+            .dot_counts
             .iter()
             .filter(|(peer, dots)| **peer != source && **dots >= source_dots - source_dots / 10);
         let mut nearest = Vec::from_iter(holders.filter_map(|(peer, _)| {

@@ -11,10 +11,10 @@ use crate::protocol::state::Replicated;
 /// The stamps of one origin must increase, so this node's own origin cannot write in the past. The dots therefore come
 /// from spare origins that no dot has used yet.
 pub(crate) fn backdate(state: &Replicated, mut cells: Vec<(Stamp, CellWrite)>) -> Vec<Stamped> {
-    let (config, context) = (state.config(), state.context());
+    let (config, context) = (state.config(), state.causal_context());
     // Spare origins are derived from the bitwise NOT of the incarnation number, which no real incarnation reaches.
     let origins = (0..).map(|attempt| Origin::of(config.node, !config.incarnation ^ attempt));
-    let mut unused = origins.filter(|origin| context.last(*origin, u64::MAX) == 0);
+    let mut unused = origins.filter(|origin| context.last_seq(*origin, u64::MAX) == 0);
     let mut last_dot: Option<Dot> = None;
     cells.sort_by_key(|(stamp, _)| *stamp);
     let stamped = |(stamp, cell): (Stamp, CellWrite)| {

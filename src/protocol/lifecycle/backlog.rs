@@ -7,7 +7,7 @@
 //!
 //! Redis' `repl-backlog-size` and PostgreSQL's `max_slot_wal_keep_size` are the same idea.
 //!
-//! A `Slot` here is a key's position in the store's index.
+//! A `KeyId` here is a key's position in the store's index.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::ORIGINS_MAX;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::index::Slot;
+use crate::protocol::store::index::KeyId;
 use crate::protocol::wire::member::MEMBERS_MAX;
 
 /// The default limit. A tenth of the memory limit is used instead if that is less.
-const SIZE_DEFAULT: usize = 64 << 20;
+const LIMIT_BYTES_DEFAULT: usize = 64 << 20;
 
 /// The estimated memory of an origin that waits for a fold. The origin appears in every version vector, including those
 /// that each member publishes for tombstone collection (`stability`) and for expiry (`expiry`).
@@ -44,13 +44,13 @@ const MEASURED_CELLS_MAX: usize = 2_048;
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// The limit in bytes that `--backlog-size` sets, if any.
-    size: Option<usize>,
+    configured_limit: Option<usize>,
     /// The bytes that the node's other replicas keep for retired members.
-    other_bytes: usize,
+    other_replicas_bytes: usize,
     /// The bytes of the keys that have expired but are not purged yet. The scan goes by (expiry time, slot).
-    expired: IncrementalSum<(u64, Slot)>,
+    expired: ScannedTotal<(u64, KeyId)>,
     /// The bytes that a fold would free by merging the cells of several origins.
-    foldable: IncrementalSum<Slot>,
+    foldable: ScannedTotal<KeyId>,
     /// How many members had a backlog at the last call of `step`.
     member_count: usize,
     /// When a member last lost its backlog.
@@ -59,49 +59,49 @@ pub(crate) struct Backlog {
 
 /// A byte total that is recomputed continually by an incremental scan.
 #[derive(Debug, Default)]
-struct IncrementalSum<Position> {
+struct ScannedTotal<Position> {
     /// Where the current scan continues.
     next: Position,
     /// The total of the current scan so far.
     partial: usize,
     /// The total of the last complete scan.
-    last: usize,
+    last_complete: usize,
 }
 
-impl<Position: Default + Copy> IncrementalSum<Position> {
+impl<Position: Default + Copy> ScannedTotal<Position> {
     /// Continues the scan for about `MEASURED_CELLS_MAX` cells. `measure` finds the first item at or after a position,
     /// and returns the position after that item, the item's number of cells and its bytes.
-    fn step(&mut self, measure: impl Fn(Position) -> Option<(Position, usize, usize)>) {
-        let mut measured = 0;
-        while measured < MEASURED_CELLS_MAX {
+    fn continue_scan(&mut self, measure: impl Fn(Position) -> Option<(Position, usize, usize)>) {
+        let mut measured_cells = 0;
+        while measured_cells < MEASURED_CELLS_MAX {
             let Some((next, cells, bytes)) = measure(self.next) else {
-                *self = Self { last: self.partial, ..Self::default() };
+                *self = Self { last_complete: self.partial, ..Self::default() };
                 return;
             };
             (self.next, self.partial) = (next, self.partial + bytes);
-            measured += cells.max(1);
+            measured_cells += cells.max(1);
         }
     }
 
     fn bytes(&self) -> usize {
-        self.last.max(self.partial)
+        self.last_complete.max(self.partial)
     }
 }
 
 impl Backlog {
-    pub(crate) fn set_size(&mut self, size: Option<usize>) {
-        self.size = size;
+    pub(crate) fn set_limit(&mut self, limit: Option<usize>) {
+        self.configured_limit = limit;
     }
 
-    pub(crate) fn set_other_bytes(&mut self, bytes: usize) {
-        self.other_bytes = bytes;
+    pub(crate) fn set_other_replicas_bytes(&mut self, bytes: usize) {
+        self.other_replicas_bytes = bytes;
     }
 
     /// Returns the node's backlog limit in bytes.
-    pub(crate) fn size(&self, state: &Replicated) -> usize {
+    pub(crate) fn limit(&self, state: &Replicated) -> usize {
         let tenth_of_memory =
             state.config().memory_bytes_max.map_or(usize::MAX, |limit| limit / 10);
-        self.size.unwrap_or(tenth_of_memory.min(SIZE_DEFAULT))
+        self.configured_limit.unwrap_or(tenth_of_memory.min(LIMIT_BYTES_DEFAULT))
     }
 
     /// Estimates how much memory this replica could free if all members were up.
@@ -119,25 +119,25 @@ impl Backlog {
     /// Continues measuring the backlog, and returns the members whose backlog the caller must drop now. If the backlog
     /// is full, that is the longest-absent member, at most once per `DROP_PAUSE`. With `must_drop_all` or a limit of 0,
     /// it is all members that have a backlog.
-    pub(crate) fn step(
+    pub(crate) fn advance(
         &mut self,
         state: &Replicated,
         roster: &Roster,
         must_drop_all: bool,
     ) -> Vec<NodeId> {
-        let (mut members, now) = (roster.backlogged(), state.now());
+        let (mut members, now) = (roster.backlogged_members(), state.now());
         let previous_count = std::mem::replace(&mut self.member_count, members.len());
         if members.len() < previous_count {
             // A member's backlog has ended since the last call. What was kept for it is about to be freed, so the
             // measurements so far are too high. Start them again, and begin the pause.
             (self.expired, self.foldable, self.last_dropped_at) =
-                (IncrementalSum::default(), IncrementalSum::default(), Some(now));
+                (ScannedTotal::default(), ScannedTotal::default(), Some(now));
         }
-        if members.is_empty() || must_drop_all || self.size(state) == 0 {
+        if members.is_empty() || must_drop_all || self.limit(state) == 0 {
             return members;
         }
-        self.measure(state, roster.awaited().count());
-        let is_full = self.bytes(state, roster) + self.other_bytes > self.size(state)
+        self.measure(state, roster.awaited_members().count());
+        let is_full = self.bytes(state, roster) + self.other_replicas_bytes > self.limit(state)
             || state.vector().len() > WAITING_ORIGINS_MAX
             || roster.members().count() > WAITING_MEMBERS_MAX;
         let is_pause_over = self.last_dropped_at.is_none_or(|at| now.since(at) >= DROP_PAUSE);
@@ -146,16 +146,19 @@ impl Backlog {
         members
     }
 
-    /// Advances both scans by one step. `writers` is the number of origins that would remain after a fold.
-    fn measure(&mut self, state: &Replicated, writers: usize) {
-        let (store, next_slot) = (state.store(), |slot: Slot| Slot(slot.0.saturating_add(1)));
-        self.expired.step(|from| {
-            let (deadline, slot) = store.expiring_from(from, state.wall()).next()?;
-            let (cells, bytes) = store.key_size(slot);
-            Some(((deadline, next_slot(slot)), cells, bytes))
+    /// Advances both scans by one step. `remaining_origin_count` is the number of origins that would remain after a fold.
+    fn measure(&mut self, state: &Replicated, remaining_origin_count: usize) {
+        let (store, next_key_id) =
+            (state.store(), |key_id: KeyId| KeyId(key_id.0.saturating_add(1)));
+        self.expired.continue_scan(|from| {
+            let (deadline, key_id) = store.expiring_from(from, state.wall()).next()?;
+            let (cells, bytes) = store.key_size(key_id);
+            Some(((deadline, next_key_id(key_id)), cells, bytes))
         });
-        self.foldable.step(|from| {
-            store.next_foldable(from, writers).map(|(slot, bytes)| (next_slot(slot), 1, bytes))
+        self.foldable.continue_scan(|from| {
+            store
+                .next_foldable(from, remaining_origin_count)
+                .map(|(key_id, bytes)| (next_key_id(key_id), 1, bytes))
         });
     }
 }

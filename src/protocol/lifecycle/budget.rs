@@ -19,7 +19,7 @@ use crate::protocol::state::{OtherLogs, Replicated};
 pub(crate) use crate::protocol::store::last_use::LEASE_MILLISECONDS;
 
 /// How many keys an LRU policy samples for each victim.
-const SAMPLES: usize = 8;
+const SAMPLES_PER_VICTIM: usize = 8;
 
 /// The least number of victims that a pass plans for. It estimates that number from the average key's size, but the
 /// chosen keys may be much smaller.
@@ -37,18 +37,18 @@ pub(crate) struct Usage {
     pub(crate) bytes: usize,
     /// The size of the live keys in replicas that can evict now, excluding keys that are being evicted.
     pub(super) live_bytes: usize,
-    pub(super) live_keys: usize,
+    pub(super) live_key_count: usize,
     /// How many of the live keys the policy may evict.
-    pub(super) candidates: usize,
+    pub(super) candidate_count: usize,
     /// Memory that cannot be evicted now: orphans, and the keys of replicas that are moving, loading or without a
     /// quorum.
     pub(super) pinned_bytes: usize,
-    /// How many keys are not among the `candidates` now, but will still free memory: those that are being evicted, and
+    /// How many keys are not among the `candidate_count` now, but will still free memory: those that are being evicted, and
     /// the evictable keys of replicas that cannot evict yet.
-    pub(super) deferred: usize,
+    pub(super) deferred_key_count: usize,
     /// The number of replicated logs, and the bytes of their tails (the slots kept in memory). All tails together have
     /// a separate budget, a fraction of the limit.
-    pub(super) logs: usize,
+    pub(super) log_count: usize,
     pub(super) log_bytes: usize,
 }
 
@@ -69,56 +69,64 @@ pub(crate) struct EvictingReplica<'a> {
 
 impl Budget {
     /// Whether keys are to be evicted now.
-    pub(crate) fn is_due(&self) -> bool {
-        self.usage.candidates > 0 && self.excess() > 0
+    pub(crate) fn is_eviction_due(&self) -> bool {
+        self.usage.candidate_count > 0 && self.excess_bytes() > 0
     }
 
     /// Whether eviction can bring the node below its limit: some keys can be evicted, now or later, or the keys are
     /// within the target already.
     pub(crate) fn can_evict(&self) -> bool {
-        let Usage { live_bytes, pinned_bytes, candidates, deferred, .. } = self.usage;
+        let Usage {
+            live_bytes,
+            pinned_bytes,
+            candidate_count: candidates,
+            deferred_key_count: deferred,
+            ..
+        } = self.usage;
         self.policy != EvictionPolicy::Never
-            && (candidates + deferred > 0 || live_bytes + pinned_bytes <= self.target())
+            && (candidates + deferred > 0 || live_bytes + pinned_bytes <= self.target_bytes())
     }
 
     /// Whether the keys, counted as in `counted_bytes`, take more than this percentage of the limit.
-    pub(crate) fn exceeds(&self, percent: usize) -> bool {
+    pub(crate) fn exceeds_percent(&self, percent: usize) -> bool {
         self.counted_bytes() > self.percent_of_limit(percent)
     }
 
     /// Chooses the keys of one pass, as a list for each replica.
-    pub(crate) fn choose(
+    pub(crate) fn choose_victims(
         &self,
         replicas: &[EvictingReplica<'_>],
         rng: &mut fastrand::Rng,
     ) -> Vec<Vec<Key>> {
         let mut victims = vec![Vec::new(); replicas.len()];
-        if !self.is_due() {
+        if !self.is_eviction_due() {
             return victims;
         }
         let slack = (self.percent_of_limit(100) / SLACK_DIVISOR).min(SLACK_BYTES_MAX);
-        let mut excess = self.excess() + slack;
-        let average_bytes = (self.usage.live_bytes / self.usage.live_keys.max(1)).max(1);
-        let wanted = excess.div_ceil(average_bytes).clamp(VICTIMS_MIN, BATCH_KEYS_MAX);
-        let samples = if self.policy.is_lru() { wanted * SAMPLES } else { wanted };
-        let all_candidates = self.usage.candidates;
+        let mut bytes_to_free = self.excess_bytes() + slack;
+        let average_bytes = (self.usage.live_bytes / self.usage.live_key_count.max(1)).max(1);
+        let victim_count = bytes_to_free.div_ceil(average_bytes).clamp(VICTIMS_MIN, BATCH_KEYS_MAX);
+        let sample_count =
+            if self.policy.is_lru() { victim_count * SAMPLES_PER_VICTIM } else { victim_count };
+        let total_candidate_count = self.usage.candidate_count;
         // One queue per replica, with its sampled keys in the order in which they should be evicted.
         let mut queues = Vec::new();
         for (index, replica) in
-            replicas.iter().enumerate().filter(|(_, replica)| replica.usage.candidates > 0)
+            replicas.iter().enumerate().filter(|(_, replica)| replica.usage.candidate_count > 0)
         {
             // The replica gets samples in proportion to its candidates, rounded at random: 0.3 samples become 1 in 30%
             // of the passes. If they were rounded down, the keys of a small shard would never be sampled.
-            let count =
-                (samples * replica.usage.candidates + rng.usize(..all_candidates)) / all_candidates;
+            let count = (sample_count * replica.usage.candidate_count
+                + rng.usize(..total_candidate_count))
+                / total_candidate_count;
             // `None` asks for all of the replica's candidates.
-            let count = (count < replica.usage.candidates).then_some(count);
+            let count = (count < replica.usage.candidate_count).then_some(count);
             let mut queue =
                 replica.eviction.ranked_candidates(replica.state, count, rng).peekable();
             queues.extend(queue.peek().is_some().then_some((index, queue)));
         }
         let mut key_bytes = 0;
-        for _ in 0..wanted {
+        for _ in 0..victim_count {
             // Merge the queues: take the key with the lowest rank among their heads.
             let heads = queues
                 .iter_mut()
@@ -130,10 +138,11 @@ impl Budget {
                 break;
             };
             let state = replicas[index].state;
-            excess = excess.saturating_sub(state.store().bytes_at(&key, state.wall()));
+            bytes_to_free =
+                bytes_to_free.saturating_sub(state.store().key_bytes(&key, state.wall()));
             key_bytes += key.len();
             victims[index].push(key);
-            if excess == 0 || key_bytes >= BATCH_BYTES_MAX {
+            if bytes_to_free == 0 || key_bytes >= BATCH_BYTES_MAX {
                 break;
             }
         }
@@ -141,18 +150,18 @@ impl Budget {
     }
 
     /// Returns by how many bytes the keys exceed the target.
-    fn excess(&self) -> usize {
-        self.counted_bytes().saturating_sub(self.target())
+    fn excess_bytes(&self) -> usize {
+        self.counted_bytes().saturating_sub(self.target_bytes())
     }
 
     /// Returns the usage that is compared with the target. `pinned_bytes` count for at most half of the target.
     /// Otherwise, while a large shard moves in and cannot evict yet, the other shards would lose all their keys to make
     /// room for it.
     fn counted_bytes(&self) -> usize {
-        self.usage.live_bytes + self.usage.pinned_bytes.min(self.target() / 2)
+        self.usage.live_bytes + self.usage.pinned_bytes.min(self.target_bytes() / 2)
     }
 
-    fn target(&self) -> usize {
+    fn target_bytes(&self) -> usize {
         self.percent_of_limit(TARGET_PERCENT)
     }
 
@@ -166,23 +175,23 @@ impl Usage {
         Self {
             bytes: with(self.bytes, other.bytes),
             live_bytes: with(self.live_bytes, other.live_bytes),
-            live_keys: with(self.live_keys, other.live_keys),
-            candidates: with(self.candidates, other.candidates),
+            live_key_count: with(self.live_key_count, other.live_key_count),
+            candidate_count: with(self.candidate_count, other.candidate_count),
             pinned_bytes: with(self.pinned_bytes, other.pinned_bytes),
-            deferred: with(self.deferred, other.deferred),
-            logs: with(self.logs, other.logs),
+            deferred_key_count: with(self.deferred_key_count, other.deferred_key_count),
+            log_count: with(self.log_count, other.log_count),
             log_bytes: with(self.log_bytes, other.log_bytes),
         }
     }
 
     /// Returns a single replica's usage, with one log whose tail takes `log_bytes`.
     pub(crate) fn with_log(self, log_bytes: usize) -> Self {
-        Self { logs: 1, log_bytes, ..self }
+        Self { log_count: 1, log_bytes, ..self }
     }
 
     /// Returns the log usage in this total, excluding the replica whose usage is `own`.
     pub(crate) fn other_logs(self, own: Self) -> OtherLogs {
-        OtherLogs { count: self.logs - own.logs, bytes: self.log_bytes - own.log_bytes }
+        OtherLogs { count: self.log_count - own.log_count, bytes: self.log_bytes - own.log_bytes }
     }
 
     /// Returns this total after one replica's usage has changed from `old` to `new`.

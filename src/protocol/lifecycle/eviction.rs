@@ -21,7 +21,7 @@ use crate::protocol::store::usage::Candidate;
 pub(super) const TARGET_PERCENT: usize = 90;
 
 /// How many random slots are tried for each sampled key.
-const SLOT_TRIES_PER_SAMPLE: usize = 16;
+const TRIES_PER_SAMPLE: usize = 16;
 
 /// The most keys and key bytes in one delete, which then takes about a millisecond.
 pub(super) const BATCH_KEYS_MAX: usize = 1_024;
@@ -60,8 +60,8 @@ const NAMES: [(EvictionPolicy, &str); 6] = [
 pub(crate) struct Eviction {
     policy: EvictionPolicy,
     /// The victims whose delete is in flight, and that have not changed since they were chosen. They count as freed.
-    pending: BTreeMap<Key, Victim>,
-    next_retry_check: Option<Time>,
+    pending_victims: BTreeMap<Key, Victim>,
+    next_retry_check_at: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ struct Victim {
     /// The memory that deleting the key frees.
     bytes: usize,
     /// Identifies the key's contents at the time when it was chosen.
-    version: Version,
+    watch_hash: Version,
     /// When its delete was last proposed.
     proposed_at: Time,
 }
@@ -114,7 +114,7 @@ impl Eviction {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.next_retry_check
+        self.next_retry_check_at
     }
 
     /// Returns the replica's memory usage, for the node's `budget`. `may_write` says whether the replica can delete
@@ -129,56 +129,67 @@ impl Eviction {
         if self.policy == EvictionPolicy::Never {
             return Usage { bytes, ..Usage::default() };
         } else if !state.uses_percent_of_limit(TARGET_PERCENT) {
-            let live_keys = store.keys_live();
-            let candidates = if is_volatile { store.keys_with_deadline() } else { live_keys };
-            return Usage { bytes, live_bytes: bytes, live_keys, candidates, ..Usage::default() };
+            let live_key_count = store.keys_live();
+            let candidate_count =
+                if is_volatile { store.keys_with_deadline() } else { live_key_count };
+            return Usage {
+                bytes,
+                live_bytes: bytes,
+                live_key_count,
+                candidate_count,
+                ..Usage::default()
+            };
         }
-        let (wall, pending) = (state.wall(), self.pending.len());
-        let pending_bytes = self.pending.values().map(|victim| victim.bytes).sum();
+        let (wall, pending_count) = (state.wall(), self.pending_victims.len());
+        let pending_bytes = self.pending_victims.values().map(|victim| victim.bytes).sum();
         let live_bytes = store.live_bytes(wall).saturating_sub(pending_bytes);
         // `keys_shown` counts the visible keys, and `keys_ending` those of them that have a TTL.
-        let live_keys = store.keys_shown(wall);
-        let candidates = if is_volatile { store.keys_ending(wall) } else { live_keys };
-        // `pinned_bytes` is the memory that cannot be evicted now. `deferred` counts the keys that are being evicted,
+        let live_key_count = store.keys_shown(wall);
+        let candidate_count = if is_volatile { store.keys_ending(wall) } else { live_key_count };
+        // `pinned_bytes` is the memory that cannot be evicted now. `deferred_key_count` counts the keys that are being evicted,
         // or that can be once the replica may write again.
         if may_write() {
             Usage {
                 bytes,
                 live_bytes,
-                live_keys: live_keys.saturating_sub(pending),
-                candidates: candidates.saturating_sub(pending),
+                live_key_count: live_key_count.saturating_sub(pending_count),
+                candidate_count: candidate_count.saturating_sub(pending_count),
                 pinned_bytes: state.orphan_bytes(),
-                deferred: pending,
+                deferred_key_count: pending_count,
                 ..Usage::default()
             }
         } else {
             Usage {
                 bytes,
                 pinned_bytes: live_bytes + state.orphan_bytes(),
-                deferred: candidates,
+                deferred_key_count: candidate_count,
                 ..Usage::default()
             }
         }
     }
 
     /// Records that these keys have been chosen as victims, and that their delete is proposed now.
-    pub(crate) fn begin(&mut self, state: &Replicated, now: Time, keys: &[Key]) {
+    pub(crate) fn record_victims(&mut self, state: &Replicated, now: Time, keys: &[Key]) {
         let (store, wall) = (state.store(), state.wall());
         for key in keys {
-            let (bytes, version) = (store.bytes_at(key, wall), store.reader().version(key, wall));
-            self.pending.insert(key.clone(), Victim { bytes, version, proposed_at: now });
+            let (bytes, watch_hash) =
+                (store.key_bytes(key, wall), store.reader().version(key, wall));
+            self.pending_victims
+                .insert(key.clone(), Victim { bytes, watch_hash, proposed_at: now });
         }
-        self.next_retry_check.get_or_insert(now + RETRY_CHECK_INTERVAL);
+        self.next_retry_check_at.get_or_insert(now + RETRY_CHECK_INTERVAL);
     }
 
     /// Forgets the victims that were deleted or written again.
     #[inline]
     pub(crate) fn forget_changed(&mut self, state: &Replicated) {
-        // `next_retry_check` is set whenever there are victims.
-        if self.next_retry_check.is_some() {
+        // `next_retry_check_at` is set whenever there are victims.
+        if self.next_retry_check_at.is_some() {
             let (reader, wall) = (state.store().reader(), state.wall());
-            self.pending.retain(|key, victim| reader.version(key, wall) == victim.version);
-            self.next_retry_check = self.next_retry_check.filter(|_| !self.pending.is_empty());
+            self.pending_victims
+                .retain(|key, victim| reader.version(key, wall) == victim.watch_hash);
+            self.next_retry_check_at =
+                self.next_retry_check_at.filter(|_| !self.pending_victims.is_empty());
         }
     }
 
@@ -194,12 +205,12 @@ impl Eviction {
             || !may_write
             || !state.uses_percent_of_limit(TARGET_PERCENT)
         {
-            self.pending.clear();
+            self.pending_victims.clear();
         }
-        self.next_retry_check = Some(now + RETRY_CHECK_INTERVAL);
+        self.next_retry_check_at = Some(now + RETRY_CHECK_INTERVAL);
         self.forget_changed(state);
         let overdue = self
-            .pending
+            .pending_victims
             .iter_mut()
             .filter(|(_, victim)| now.since(victim.proposed_at) >= RETRY_TIME);
         let (mut keys, mut key_bytes) = (Vec::new(), 0);
@@ -227,19 +238,23 @@ impl Eviction {
                     .filter_map(|candidate| Some((candidate.deadline?, candidate.key))),
             );
         }
-        let (slots, mut found) = (state.store().slots(), Vec::new());
+        let (key_id_count, mut found) = (state.store().key_id_count(), Vec::new());
         if let Some(count) = count {
-            let tried = (0..count * SLOT_TRIES_PER_SAMPLE).map(|_| rng.usize(..slots));
-            found.extend(tried.filter_map(|slot| self.candidate(state, slot)).take(count));
+            let tried = (0..count * TRIES_PER_SAMPLE).map(|_| rng.usize(..key_id_count));
+            found.extend(tried.filter_map(|key_id| self.candidate(state, key_id)).take(count));
         }
         // If few slots have a candidate, the random tries find fewer than `count`. Scan the store for the rest.
-        let missing = count.map_or(usize::MAX, |count| count - found.len());
-        found.extend(self.candidates_in_order(state).take(missing));
+        let missing_count = count.map_or(usize::MAX, |count| count - found.len());
+        found.extend(self.candidates_in_order(state).take(missing_count));
         let rank = |candidate: Candidate| {
             if self.policy.is_lru() {
                 // The upper 32 bits make the key that has been idle longest rank lowest. The random lower bits break
                 // ties.
-                (u64::from(u32::MAX - candidate.idle) << 32 | u64::from(rng.u32(..)), candidate.key)
+                (
+                    u64::from(u32::MAX - candidate.idle_milliseconds) << 32
+                        | u64::from(rng.u32(..)),
+                    candidate.key,
+                )
             } else {
                 (rng.u64(..), candidate.key)
             }
@@ -256,19 +271,19 @@ impl Eviction {
         &'a self,
         state: &'a Replicated,
     ) -> impl Iterator<Item = Candidate> + 'a {
-        let slots: Box<dyn Iterator<Item = usize>> = if self.policy.is_volatile() {
-            Box::new(state.store().expiring(state.wall()))
+        let key_ids: Box<dyn Iterator<Item = usize>> = if self.policy.is_volatile() {
+            Box::new(state.store().expiring_key_ids(state.wall()))
         } else {
-            Box::new(0..state.store().slots())
+            Box::new(0..state.store().key_id_count())
         };
-        slots.filter_map(move |slot| self.candidate(state, slot))
+        key_ids.filter_map(move |key_id| self.candidate(state, key_id))
     }
 
-    /// Returns the key in `slot`, if the policy may evict it and it is not a victim already.
-    fn candidate(&self, state: &Replicated, slot: usize) -> Option<Candidate> {
-        state.store().candidate(slot, state.wall()).filter(|candidate| {
+    /// Returns the key in `key_id`, if the policy may evict it and it is not a victim already.
+    fn candidate(&self, state: &Replicated, key_id: usize) -> Option<Candidate> {
+        state.store().eviction_candidate(key_id, state.wall()).filter(|candidate| {
             (candidate.deadline.is_some() || !self.policy.is_volatile())
-                && !self.pending.contains_key(&candidate.key)
+                && !self.pending_victims.contains_key(&candidate.key)
         })
     }
 }

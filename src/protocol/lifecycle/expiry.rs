@@ -17,8 +17,8 @@
 //!
 //! A claim has three parts. An expired key enters them one after the other:
 //!
-//! 1. `clock_floor` and `held` are two promises. The member evaluates client requests at the time `clock_floor` or
-//!    later. And it admits no node that lacks the dots in `held`, which are the dots that it knows to be stable
+//! 1. `clock_floor` and `stable_dots` are two promises. The member evaluates client requests at the time `clock_floor` or
+//!    later. And it admits no node that lacks the dots in `stable_dots`, which are the dots that it knows to be stable
 //!    (`stability`). They become part of its horizon.
 //! 2. `purgeable` is a time and a set of dots. A key is *purgeable* if it expires by that time and the dots of all its
 //!    cells are in that set. With this part the member declares that only nodes that know of the key's expiry will
@@ -27,14 +27,14 @@
 //!
 //! To advance part 2, a member needs part 1 from every member's current incarnation and epoch. It also needs all writes
 //! that each member had when it published that claim. It then takes the minimum of their `clock_floor` times and the
-//! intersection of their `held` vectors. If a write to a key within those bounds arrives later, its writer had all
+//! intersection of their `stable_dots` vectors. If a write to a key within those bounds arrives later, its writer had all
 //! these cells and considered the key expired. No clock needs to be correct for this. [`GRACE`] bounds how far a clock
 //! may go *back*, or how far the clock of a newly admitted node without a claim may lag.
 //!
 //! Each part changes how the member treats the key:
 //!
 //! - Once the key is in its part 2, the member drops the key's old cells before it merges a write to it
-//!   (`Expiry::clear`). It no longer needs an end marker for that.
+//!   (`Expiry::purge_before_write`). It no longer needs an end marker for that.
 //! - Once the key is in its part 3, the member knows that no other member needs an end marker either. If it recreates
 //!   the key, it writes a *blank* end marker, which supersedes nothing.
 //! - Once the key is in part 3 of every member's claim, the member purges it (`Shard::expire`). It works in *slices*, a
@@ -89,14 +89,14 @@ use crate::protocol::model::version::VersionVector;
 #[cfg(test)]
 use crate::protocol::state::InjectedBug;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::claim::CLAIMS_KEY;
+use crate::protocol::store::claim::WATERMARKS_KEY;
 use crate::protocol::store::deadlines::bucket_floor;
-use crate::protocol::store::index::Slot;
+use crate::protocol::store::index::KeyId;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 
 pub use crate::protocol::store::claim::GRACE;
-pub(crate) use crate::protocol::store::claim::{ExpiryClaim, Purgeable};
+pub(crate) use crate::protocol::store::claim::{ExpiryWatermarks, Purgeable};
 
 mod retraction;
 
@@ -111,11 +111,11 @@ const URGENT_PERCENT: usize = 50;
 /// The minimum time between two claims of a member. Keys that expire meanwhile go into the next claim together. The
 /// pause does not apply if purging is urgent, or if the claim must be lowered because the clock was set back
 /// (`retraction`).
-const CLAIM_PAUSE: Duration = Duration::from_secs(4);
+const PUBLISH_PAUSE: Duration = Duration::from_secs(4);
 
 /// The maximum size of an encoded claim: three vectors of some ten thousand origins. A member whose claim is larger
 /// publishes none, and nothing is purged.
-const CLAIM_BYTES_MAX: usize = 1 << 20;
+const WATERMARKS_BYTES_MAX: usize = 1 << 20;
 
 /// The longest time between two checks of the wall clock while any key has a TTL, because the clock may be adjusted.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -135,30 +135,30 @@ const EVENT_DELAY: Duration = Duration::from_millis(50);
 /// The pause between two slices of purging, in which the node serves clients and peers.
 const SLICE_PAUSE: Duration = Duration::from_millis(2);
 
-/// A shard's state for purging expired keys. The store's TTL index is ordered by (expiry time, `Slot`), where a `Slot`
+/// A shard's state for purging expired keys. The store's TTL index is ordered by (expiry time, `KeyId`), where a `KeyId`
 /// is a key's position in the store.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     /// When to check for expired keys next.
-    next_check: Option<Time>,
+    next_check_at: Option<Time>,
     /// The earliest expiry time of any key when that check was scheduled.
-    scheduled_deadline: Option<WallTime>,
+    first_deadline_when_scheduled: Option<WallTime>,
     /// Whether the check was scheduled under memory pressure.
     was_urgent: bool,
     /// The expiry time up to which a member that is short of memory wants keys purged.
     urgent_until: WallTime,
     /// This node's claim.
-    own_claim: ExpiryClaim,
+    own_watermarks: ExpiryWatermarks,
     /// The stamp of that claim's cell, or `None` if this node has never published a claim.
-    claim_stamp: Option<Stamp>,
+    published_stamp: Option<Stamp>,
     /// When this process last published a claim.
     published_at: Option<Time>,
     /// For each member, its latest claim whose cell is stable, with that cell's stamp.
-    stable_claims: BTreeMap<NodeId, (Stamp, ExpiryClaim)>,
+    stable_watermarks: BTreeMap<NodeId, (Stamp, ExpiryWatermarks)>,
     /// The purge in progress, which continues at the next wake-up.
     purge_cursor: Option<PurgeCursor>,
     /// The first (expiry time, slot) in the TTL index for which no expiry event has been emitted.
-    event_cursor: (u64, Slot),
+    event_cursor: (u64, KeyId),
 }
 
 /// The cursor of an incremental purge.
@@ -167,7 +167,7 @@ struct PurgeCursor {
     /// The keys that may be purged.
     agreed: Purgeable,
     /// The first (expiry time, slot) that has not been examined.
-    from: (u64, Slot),
+    from: (u64, KeyId),
 }
 
 impl Expiry {
@@ -177,38 +177,43 @@ impl Expiry {
     /// expired keys with a blank end marker or none, and expect every node to drop the old cells by itself. So this
     /// node adopts the claim that is furthest ahead, as after a join. It skips claims that list dots which it lacks.
     pub(crate) fn recover(state: &Replicated) -> Self {
-        let claims = state.store().claims();
-        if let Some((_, stamp, _, claim)) =
-            claims.iter().find(|(node, ..)| *node == state.config().node)
+        let all_watermarks = state.store().member_watermarks();
+        if let Some((_, stamp, _, watermarks)) =
+            all_watermarks.iter().find(|(node, ..)| *node == state.config().node)
         {
-            return Self { own_claim: claim.clone(), claim_stamp: Some(*stamp), ..Self::default() };
+            return Self {
+                own_watermarks: watermarks.clone(),
+                published_stamp: Some(*stamp),
+                ..Self::default()
+            };
         }
-        let adoptable = claims
+        let adoptable = all_watermarks
             .into_iter()
-            .map(|(.., claim)| claim)
-            .filter(|claim| state.vector().covers_across_folds(&claim.held));
-        let furthest = adoptable.max_by_key(|claim| (claim.purgeable.until, claim.agreed.until));
-        Self { own_claim: furthest.unwrap_or_default(), ..Self::default() }
+            .map(|(.., watermarks)| watermarks)
+            .filter(|watermarks| state.vector().covers_across_folds(&watermarks.stable_dots));
+        let furthest = adoptable
+            .max_by_key(|watermarks| (watermarks.purgeable.until, watermarks.agreed.until));
+        Self { own_watermarks: furthest.unwrap_or_default(), ..Self::default() }
     }
 
     /// Handles a wall clock that was set back to `wall`: moves back the times that lie ahead of it, and checks at once.
     pub(crate) fn rewind(&mut self, now: Time, wall: WallTime) {
         self.urgent_until = self.urgent_until.min(wall);
-        self.event_cursor = self.event_cursor.min((wall.0.saturating_add(1), Slot(0)));
-        self.next_check = self.next_check.map(|_| now);
+        self.event_cursor = self.event_cursor.min((wall.0.saturating_add(1), KeyId(0)));
+        self.next_check_at = self.next_check_at.map(|_| now);
     }
 
     /// After a start or a join, tells the store again which keys are in this node's `agreed`, so that they get blank
     /// end markers. Does nothing during a resync.
     pub(crate) fn restore_agreed(&self, state: &mut Replicated) {
         if state.may(Duty::Upkeep) {
-            state.store_mut().set_agreed_purgeable(self.own_claim.agreed.clone());
+            state.store_mut().set_agreed_purgeable(self.own_watermarks.agreed.clone());
         }
     }
 
     /// Starts emitting events for keys that expire from now on, skipping those that have already expired.
     pub(crate) fn start_expiry_events(&mut self, state: &Replicated) {
-        self.event_cursor = (state.wall().0.saturating_add(1), Slot(0));
+        self.event_cursor = (state.wall().0.saturating_add(1), KeyId(0));
     }
 
     /// Emits an event for each key that has expired by this node's clock since the last call.
@@ -219,8 +224,8 @@ impl Expiry {
         }
         let expired: Vec<_> =
             state.store().expiring_from(event_cursor, wall).take(SLICE_KEYS_MAX).collect();
-        for (_, slot) in &expired {
-            if let Some(key) = state.store().key_at(*slot)
+        for (_, key_id) in &expired {
+            if let Some(key) = state.store().key_by_id(*key_id)
                 && state.store().reader().has_stored_value(&key)
             {
                 output.events.push(Event::Changed { key, change: Change::EXPIRED });
@@ -229,8 +234,8 @@ impl Expiry {
         // If the limit cut the list short, resume right after its last key and not at the next millisecond, because
         // more keys may have the same expiry time.
         self.event_cursor = match expired.get(SLICE_KEYS_MAX - 1) {
-            Some((deadline, slot)) => (*deadline, Slot(slot.0.saturating_add(1))),
-            None => (wall.0.saturating_add(1), Slot(0)),
+            Some((deadline, key_id)) => (*deadline, KeyId(key_id.0.saturating_add(1))),
+            None => (wall.0.saturating_add(1), KeyId(0)),
         };
     }
 
@@ -251,7 +256,7 @@ impl Expiry {
     /// `purgeable` time of any member (`expiry_watermark`). So an earlier `wall` is raised to that time. It is never
     /// raised beyond this node's clock, which may have been set back since the promise.
     pub(crate) fn evaluation_time(&self, state: &Replicated, wall: WallTime) -> WallTime {
-        let promised_time = self.own_claim.clock_floor.max(state.store().expiry_watermark());
+        let promised_time = self.own_watermarks.clock_floor.max(state.store().expiry_watermark());
         wall.max(promised_time.min(state.wall()))
     }
 
@@ -274,14 +279,16 @@ impl Expiry {
     }
 
     /// Handles a member's new claim, which may ask for urgent purging.
-    pub(crate) fn on_claim(&mut self, state: &Replicated, content: &Content) {
-        if let Some(claim) =
-            content.value().and_then(ExpiryClaim::decode).filter(|claim| claim.urgent)
+    pub(crate) fn on_watermarks(&mut self, state: &Replicated, content: &Content) {
+        if let Some(watermarks) = content
+            .value()
+            .and_then(ExpiryWatermarks::decode)
+            .filter(|watermarks| watermarks.is_short_of_memory)
         {
             // Limit the effect of a member whose clock is far ahead.
             let latest_plausible =
                 WallTime(state.wall().0.saturating_add(GRACE.as_millis() as u64));
-            self.urgent_until = self.urgent_until.max(claim.clock_floor.min(latest_plausible));
+            self.urgent_until = self.urgent_until.max(watermarks.clock_floor.min(latest_plausible));
         }
     }
 
@@ -293,13 +300,13 @@ impl Expiry {
 
     /// Whether this node published its claim in an earlier incarnation. Other members ignore such a claim, so it must
     /// be published again.
-    fn claim_is_from_old_origin(&self, state: &Replicated) -> bool {
-        self.claim_stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
+    fn published_under_old_origin(&self, state: &Replicated) -> bool {
+        self.published_stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
     }
 
     /// Returns the time of the next check for expired keys.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.next_check
+        self.next_check_at
     }
 
     /// Schedules the next check, as long as any key has a TTL.
@@ -308,25 +315,26 @@ impl Expiry {
         // This runs after every input, so return early if nothing has changed.
         let is_urgent = self.is_urgent(state);
         let is_unchanged =
-            (self.scheduled_deadline, self.was_urgent) == (first_deadline, is_urgent);
-        if self.next_check.is_some() && is_unchanged && !state.emits_changes() {
+            (self.first_deadline_when_scheduled, self.was_urgent) == (first_deadline, is_urgent);
+        if self.next_check_at.is_some() && is_unchanged && !state.emits_changes() {
             return;
         }
-        (self.scheduled_deadline, self.was_urgent) = (first_deadline, is_urgent);
+        (self.first_deadline_when_scheduled, self.was_urgent) = (first_deadline, is_urgent);
         let until_cutoff = first_deadline.map(|deadline| {
             let left = deadline.0.saturating_sub(self.grace_cutoff(state).0);
             Duration::from_millis(left).min(CHECK_INTERVAL_MAX)
         });
         let wait = match &self.purge_cursor {
             Some(_) => Some(SLICE_PAUSE),
-            None if self.claim_is_from_old_origin(state) || self.claim_is_ahead(state) => {
+            None if self.published_under_old_origin(state) || self.watermarks_are_ahead(state) => {
                 Some(state.config().interval)
             }
             None => until_cutoff.map(|wait| wait.max(state.config().interval)),
         };
         let wait = wait.into_iter().chain(self.until_next_event(state)).min();
         // Never postpone a check that is already scheduled.
-        self.next_check = self.next_check.into_iter().chain(wait.map(|wait| now + wait)).min();
+        self.next_check_at =
+            self.next_check_at.into_iter().chain(wait.map(|wait| now + wait)).min();
     }
 
     /// Returns every member's latest claim whose cell is among the `stable` dots. Returns `None` unless each member has
@@ -335,32 +343,35 @@ impl Expiry {
     /// Advancing `purgeable` needs every write that a member had when it published its claim. A stable claim guarantees
     /// that, because a dot counts as stable only once this node has all the dots that the members have reported.
     ///
-    /// A member's new claim overwrites its previous one in the store, and is not stable at first. `stable_claims` keeps
+    /// A member's new claim overwrites its previous one in the store, and is not stable at first. `stable_watermarks` keeps
     /// the previous one for that time. Otherwise each new claim would stop all progress until every member had received
     /// it.
-    pub(crate) fn member_claims(
+    pub(crate) fn stable_member_watermarks(
         &mut self,
         state: &Replicated,
         roster: &Roster,
         stable: &VersionVector,
-    ) -> Option<Vec<(NodeId, Stamp, ExpiryClaim)>> {
-        let stable_claims = &mut self.stable_claims;
-        for (node, stamp, dot, claim) in state.store().claims() {
+    ) -> Option<Vec<(NodeId, Stamp, ExpiryWatermarks)>> {
+        let stable_watermarks = &mut self.stable_watermarks;
+        for (node, stamp, dot, watermarks) in state.store().member_watermarks() {
             if stable.contains(dot) {
-                stable_claims.insert(node, (stamp, claim));
-            } else if stable_claims.get(&node).is_some_and(|(_, before)| !claim.covers(before)) {
+                stable_watermarks.insert(node, (stamp, watermarks));
+            } else if stable_watermarks
+                .get(&node)
+                .is_some_and(|(_, before)| !watermarks.covers(before))
+            {
                 // The new claim is lower than the previous one, which this node therefore must not rely on any more.
-                stable_claims.remove(&node);
+                stable_watermarks.remove(&node);
             }
         }
-        let others = roster.awaited().filter(|(node, _)| *node != state.config().node);
+        let others = roster.awaited_members().filter(|(node, _)| *node != state.config().node);
         let members: Vec<_> =
             others.chain([(state.config().node, state.config().origin)]).collect();
-        stable_claims.retain(|node, _| members.iter().any(|(member, _)| member == node));
+        stable_watermarks.retain(|node, _| members.iter().any(|(member, _)| member == node));
         let of_member = |(node, origin)| {
-            let (stamp, claim) =
-                stable_claims.get(&node).filter(|(stamp, _)| stamp.origin == origin)?;
-            Some((node, *stamp, claim.clone()))
+            let (stamp, watermarks) =
+                stable_watermarks.get(&node).filter(|(stamp, _)| stamp.origin == origin)?;
+            Some((node, *stamp, watermarks.clone()))
         };
         members.into_iter().map(of_member).collect()
     }
@@ -369,7 +380,7 @@ impl Expiry {
     fn agreed_by_all(
         &self,
         state: &Replicated,
-        claims: Option<&MemberClaims>,
+        all_watermarks: Option<&MemberWatermarks>,
     ) -> Option<Purgeable> {
         #[cfg(test)]
         if state.has_injected_bug(InjectedBug::PurgesEarly) {
@@ -378,8 +389,9 @@ impl Expiry {
                 dots: state.vector().clone(),
             });
         }
-        let mut agreed =
-            Purgeable::intersection(claims?.iter().map(|(.., claim)| claim.agreed.clone()))?;
+        let mut agreed = Purgeable::intersection(
+            all_watermarks?.iter().map(|(.., watermarks)| watermarks.agreed.clone()),
+        )?;
         // Another member's fast clock must not make this node purge early.
         agreed.until = agreed.until.min(self.grace_cutoff(state));
         Some(agreed)
@@ -389,38 +401,41 @@ impl Expiry {
     fn newly_purgeable(
         &self,
         state: &Replicated,
-        claims: Option<&MemberClaims>,
+        all_watermarks: Option<&MemberWatermarks>,
         log: &LogView,
     ) -> Option<Purgeable> {
-        let claims = claims?;
+        let all_watermarks = all_watermarks?;
         // Declare nothing while the log's time is about to be set back, or a member's claim is from another epoch.
-        if log.rewinds || claims.iter().any(|(_, stamp, _)| stamp.epoch != state.epoch()) {
+        if log.will_rewind
+            || all_watermarks.iter().any(|(_, stamp, _)| stamp.epoch != state.epoch())
+        {
             return None;
         }
-        let known_expired = claims
-            .iter()
-            .map(|(.., claim)| Purgeable { until: claim.clock_floor, dots: claim.held.clone() });
+        let known_expired = all_watermarks.iter().map(|(.., watermarks)| Purgeable {
+            until: watermarks.clock_floor,
+            dots: watermarks.stable_dots.clone(),
+        });
         let mut purgeable = Purgeable::intersection(known_expired)?;
         if let Some(voters) = &log.other_voters {
-            purgeable.until = purgeable.until.min(log_time_bound(claims, log.wall, voters));
+            purgeable.until = purgeable.until.min(log_time_bound(all_watermarks, log.wall, voters));
         }
         Some(purgeable)
     }
 
     /// Returns the claim to publish now, or `None`. A new claim is published only if it brings the earliest expired key
     /// closer to being purged, if the clock was set back, or if the current claim is from an earlier incarnation.
-    fn next_claim(
+    fn next_watermarks(
         &mut self,
         state: &mut Replicated,
         ClusterView { gossip, roster, log }: ClusterView<'_>,
         stable: VersionVector,
-        claims: Option<&MemberClaims>,
+        all_watermarks: Option<&MemberWatermarks>,
         output: &mut Output,
-    ) -> Option<ExpiryClaim> {
-        let is_too_soon = self.published_at.is_some_and(|at| state.now().since(at) < CLAIM_PAUSE)
+    ) -> Option<ExpiryWatermarks> {
+        let is_too_soon = self.published_at.is_some_and(|at| state.now().since(at) < PUBLISH_PAUSE)
             && !self.is_urgent(state)
-            && !self.claim_is_ahead(state);
-        let others = roster.actives().filter(|(node, _)| *node != state.config().node);
+            && !self.watermarks_are_ahead(state);
+        let others = roster.active_members().filter(|(node, _)| *node != state.config().node);
         let are_all_linked =
             others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
         // A peer that is receiving this node's full copy will adopt its claim, so the claim must not change meanwhile.
@@ -432,70 +447,76 @@ impl Expiry {
         {
             return None;
         }
-        if self.claim_is_ahead(state) {
+        if self.watermarks_are_ahead(state) {
             // The clocks were set back, so the claim must be lowered instead (`retraction`).
-            let claim = self.retract(state, gossip, claims, output);
-            return (claim != self.own_claim || self.claim_is_from_old_origin(state))
-                .then_some(claim);
+            let lowered = self.retract(state, gossip, all_watermarks, output);
+            return (lowered != self.own_watermarks || self.published_under_old_origin(state))
+                .then_some(lowered);
         }
         // Advance the claim's three parts in turn.
-        let mut claim = self.own_claim.clone();
-        claim.clock_floor = claim.clock_floor.max(bucket_floor(self.grace_cutoff(state)));
-        claim.urgent = state.uses_percent_of_limit(URGENT_PERCENT);
-        claim.held.join(&stable);
-        if let Some(purgeable) = self.newly_purgeable(state, claims, log) {
-            claim.purgeable.merge(&purgeable);
+        let mut advanced = self.own_watermarks.clone();
+        advanced.clock_floor = advanced.clock_floor.max(bucket_floor(self.grace_cutoff(state)));
+        advanced.is_short_of_memory = state.uses_percent_of_limit(URGENT_PERCENT);
+        advanced.stable_dots.merge_across_folds(&stable);
+        if let Some(purgeable) = self.newly_purgeable(state, all_watermarks, log) {
+            advanced.purgeable.merge(&purgeable);
         }
-        let purgeable = claims.into_iter().flatten().map(|(.., claim)| claim.purgeable.clone());
-        claim.agreed.merge(&Purgeable::intersection(purgeable).unwrap_or_default());
-        let is_useful = self.advances_purge(state, &claim);
-        (is_useful || self.claim_is_from_old_origin(state)).then_some(claim)
+        let purgeable = all_watermarks
+            .into_iter()
+            .flatten()
+            .map(|(.., watermarks)| watermarks.purgeable.clone());
+        advanced.agreed.merge(&Purgeable::intersection(purgeable).unwrap_or_default());
+        let is_useful = self.advances_purge(state, &advanced);
+        (is_useful || self.published_under_old_origin(state)).then_some(advanced)
     }
 
-    /// Whether `claim` and the published claim differ in which of their three parts include the earliest expired key. A
+    /// Whether `advanced` and the published claim differ in which of their three parts include the earliest expired key. A
     /// published claim from an earlier incarnation or epoch counts as including nothing.
-    fn advances_purge(&self, state: &Replicated, claim: &ExpiryClaim) -> bool {
-        let is_current = self.claim_stamp.is_some_and(|stamp| {
+    fn advances_purge(&self, state: &Replicated, advanced: &ExpiryWatermarks) -> bool {
+        let is_current = self.published_stamp.is_some_and(|stamp| {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
         });
         self.first_expired(state).is_some_and(|(deadline, key)| {
-            let has_all_cells = |dots: &VersionVector| state.store().is_within(&key, dots);
-            let stages_reached = |claim: &ExpiryClaim, is_current: bool| {
+            let has_all_cells = |dots: &VersionVector| state.store().has_only_dots_in(&key, dots);
+            let parts_with_key = |watermarks: &ExpiryWatermarks, is_current: bool| {
                 let includes_key =
                     |until: WallTime, dots| is_current && until >= deadline && has_all_cells(dots);
-                let purgeable = includes_key(claim.purgeable.until, &claim.purgeable.dots);
-                let agreed = includes_key(claim.agreed.until, &claim.agreed.dots);
-                (includes_key(claim.clock_floor, &claim.held), purgeable, agreed)
+                let purgeable =
+                    includes_key(watermarks.purgeable.until, &watermarks.purgeable.dots);
+                let agreed = includes_key(watermarks.agreed.until, &watermarks.agreed.dots);
+                (includes_key(watermarks.clock_floor, &watermarks.stable_dots), purgeable, agreed)
             };
-            stages_reached(claim, true) != stages_reached(&self.own_claim, is_current)
+            parts_with_key(advanced, true) != parts_with_key(&self.own_watermarks, is_current)
         })
     }
 
     /// Adopts the claim that the peer `source` had when it began the copy that this node has just joined. Returns the
     /// claim to publish, if any. `is_relied_on` says whether other members may rely on this node's current claim.
-    pub(crate) fn adopt_claim(
+    pub(crate) fn adopt_watermarks(
         &mut self,
         state: &Replicated,
         source: Option<NodeId>,
         is_relied_on: bool,
-    ) -> Option<ExpiryClaim> {
-        let claims = state.store().claims().into_iter();
+    ) -> Option<ExpiryWatermarks> {
+        let all_watermarks = state.store().member_watermarks().into_iter();
         // Skip a claim that lists dots which this node lacks. The source may have published it in an earlier
         // incarnation, and lost those dots since.
-        let mut source_claims = claims.filter(|(node, .., claim)| {
-            Some(*node) == source && state.vector().covers_across_folds(&claim.held)
+        let mut source_watermarks = all_watermarks.filter(|(node, .., watermarks)| {
+            Some(*node) == source && state.vector().covers_across_folds(&watermarks.stable_dots)
         });
-        let adopted = source_claims.next().map(|(.., claim)| claim).unwrap_or_default();
+        let adopted =
+            source_watermarks.next().map(|(.., watermarks)| watermarks).unwrap_or_default();
         // A claim that other members rely on must not go back.
-        if is_relied_on && adopted.purgeable.until <= self.own_claim.purgeable.until {
+        if is_relied_on && adopted.purgeable.until <= self.own_watermarks.purgeable.until {
             return None;
         }
-        let clock_floor = adopted.clock_floor.max(self.own_claim.clock_floor);
-        let claim = ExpiryClaim { clock_floor, ..adopted };
+        let clock_floor = adopted.clock_floor.max(self.own_watermarks.clock_floor);
+        let watermarks = ExpiryWatermarks { clock_floor, ..adopted };
         self.purge_cursor = None;
-        self.stable_claims.clear();
-        self.own_claim = claim.clone();
-        (self.claim_stamp.is_some() || claim != ExpiryClaim::default()).then_some(claim)
+        self.stable_watermarks.clear();
+        self.own_watermarks = watermarks.clone();
+        (self.published_stamp.is_some() || watermarks != ExpiryWatermarks::default())
+            .then_some(watermarks)
     }
 
     /// Purges one slice of the keys that all members have agreed on.
@@ -509,21 +530,23 @@ impl Expiry {
         let candidates: Vec<_> =
             state.store().expiring_from(from, agreed.until).take(SLICE_KEYS_MAX).collect();
         let mut resume_from = None;
-        let (mut purged, mut cells, mut bytes) = (Vec::new(), 0, 0);
-        for (deadline, slot) in candidates {
-            if cells >= SLICE_CELLS_MAX || bytes >= SLICE_BYTES_MAX {
+        let (mut purged, mut cell_count, mut bytes) = (Vec::new(), 0, 0);
+        for (deadline, key_id) in candidates {
+            if cell_count >= SLICE_CELLS_MAX || bytes >= SLICE_BYTES_MAX {
                 break;
             }
-            resume_from = Some((deadline, Slot(slot.0.saturating_add(1))));
-            let Some(key) = state.store().key_at(slot) else { continue };
-            let Some(stamp) = state.store().purgeable(&key, &agreed) else { continue };
-            let dots = state.store().dots_at(&key);
+            resume_from = Some((deadline, KeyId(key_id.0.saturating_add(1))));
+            let Some(key) = state.store().key_by_id(key_id) else { continue };
+            let Some(stamp) = state.store().last_stamp_if_purgeable(&key, &agreed) else {
+                continue;
+            };
+            let dots = state.store().dots_of_key(&key);
             // A delta to a peer has yet to send some of this key's cells, and the peer must get all of them. So leave
             // the key for a later purge. The peer will purge it by itself.
             if gossip.has_unsent(&dots) {
                 continue;
             }
-            cells += dots.len();
+            cell_count += dots.len();
             bytes += key.len();
             purged.push((key, stamp));
         }
@@ -540,7 +563,7 @@ impl Expiry {
     /// Whether the store may still have keys that this node has declared purgeable. That rarely lasts more than a few
     /// seconds. This runs for every write, so it must be cheap.
     fn may_store_purgeable_keys(&self, state: &Replicated) -> bool {
-        let until = self.own_claim.purgeable.until;
+        let until = self.own_watermarks.purgeable.until;
         until > WallTime(0)
             && state.store().first_deadline().is_some_and(|deadline| deadline <= until)
             && state.may(Duty::Upkeep)
@@ -548,7 +571,7 @@ impl Expiry {
 
     /// Prepares for merging a write to `key`. If this node has declared the key purgeable, drops the key's old cells,
     /// because the write may come without an end marker that supersedes them.
-    pub(crate) fn clear(
+    pub(crate) fn purge_before_write(
         &mut self,
         state: &mut Replicated,
         gossip: &mut Gossip,
@@ -558,12 +581,12 @@ impl Expiry {
         if key.is_reserved() || !self.may_store_purgeable_keys(state) {
             return;
         }
-        let purgeable = &self.own_claim.purgeable;
-        let Some(stamp) = state.store().purgeable(key, purgeable) else { return };
+        let purgeable = &self.own_watermarks.purgeable;
+        let Some(stamp) = state.store().last_stamp_if_purgeable(key, purgeable) else { return };
         // A delta may have yet to send some of the cells that are dropped here. Its receiver would never get them, so
         // abort that delta.
-        let given_up = gossip.abort_deltas_with_unsent(&state.store().dots_at(key));
-        state.counters_mut().deltas_given_up += given_up;
+        let aborted_count = gossip.abort_deltas_with_unsent(&state.store().dots_of_key(key));
+        state.counters_mut().deltas_given_up += aborted_count;
         self.purge(state, vec![(key.clone(), stamp)], output);
     }
 
@@ -587,14 +610,14 @@ impl Expiry {
     ///
     /// Returns `None` if there is nothing more to do. Otherwise the caller must run the second half, `advance`, and
     /// pass it the returned value: whether there are keys past their grace period.
-    pub(crate) fn begin_step(
+    pub(crate) fn begin_check(
         &mut self,
         state: &mut Replicated,
         gossip: &Gossip,
         now: Time,
         output: &mut Output,
     ) -> Option<bool> {
-        self.next_check.take_if(|at| *at <= now)?;
+        self.next_check_at.take_if(|at| *at <= now)?;
         self.emit_expiry_events(state, output);
         #[cfg(test)]
         if state.has_injected_bug(InjectedBug::KeepsExpired) {
@@ -615,8 +638,8 @@ impl Expiry {
     /// (`stability`). It does while it has expired keys to purge, or a claim to republish or lower.
     pub(crate) fn awaits_reports(&self, state: &Replicated) -> bool {
         self.has_expired_keys(state)
-            || self.claim_is_from_old_origin(state)
-            || self.claim_is_ahead(state)
+            || self.published_under_old_origin(state)
+            || self.watermarks_are_ahead(state)
     }
 
     /// Starts purging the keys that all members have agreed on, and returns the next claim to publish, if any.
@@ -627,29 +650,30 @@ impl Expiry {
         stable: VersionVector,
         has_expired: bool,
         output: &mut Output,
-    ) -> Option<ExpiryClaim> {
-        let claims = self.member_claims(state, roster, &stable);
-        if has_expired && let Some(agreed) = self.agreed_by_all(state, claims.as_deref()) {
-            self.purge_slice(state, gossip, PurgeCursor { agreed, from: (0, Slot(0)) }, output);
+    ) -> Option<ExpiryWatermarks> {
+        let all_watermarks = self.stable_member_watermarks(state, roster, &stable);
+        if has_expired && let Some(agreed) = self.agreed_by_all(state, all_watermarks.as_deref()) {
+            self.purge_slice(state, gossip, PurgeCursor { agreed, from: (0, KeyId(0)) }, output);
         }
-        self.next_claim(state, cluster, stable, claims.as_deref(), output)
+        self.next_watermarks(state, cluster, stable, all_watermarks.as_deref(), output)
     }
 
     /// Records that this node's claim was written with `stamp`.
-    pub(crate) fn record_claim(
+    pub(crate) fn record_published(
         &mut self,
         state: &mut Replicated,
         now: Time,
-        claim: ExpiryClaim,
+        watermarks: ExpiryWatermarks,
         stamp: Stamp,
     ) {
-        state.store_mut().set_agreed_purgeable(claim.agreed.clone());
-        (self.own_claim, self.claim_stamp, self.published_at) = (claim, Some(stamp), Some(now));
+        state.store_mut().set_agreed_purgeable(watermarks.agreed.clone());
+        (self.own_watermarks, self.published_stamp, self.published_at) =
+            (watermarks, Some(stamp), Some(now));
     }
 }
 
 /// Each member's claim, with its stamp.
-type MemberClaims = [(NodeId, Stamp, ExpiryClaim)];
+type MemberWatermarks = [(NodeId, Stamp, ExpiryWatermarks)];
 
 /// What expiry needs to know of the links, the members and the log.
 #[derive(Clone, Copy)]
@@ -667,7 +691,7 @@ pub(crate) struct LogView {
     /// The log's time, if this node follows the log.
     pub(crate) wall: Option<WallTime>,
     /// Whether that time is about to be set back.
-    pub(crate) rewinds: bool,
+    pub(crate) will_rewind: bool,
     /// Whether this node has promised not to write, for a mode switch.
     pub(crate) is_fenced: bool,
 }
@@ -675,33 +699,45 @@ pub(crate) struct LogView {
 /// Returns a time that every future log entry treats as past. That is the log's time `wall`, rounded down to a bucket
 /// boundary of the TTL index. A node that does not follow the log does not know that time. It takes the latest
 /// `purgeable` time in the claims of the `voters`, which have applied this bound themselves.
-fn log_time_bound(claims: &MemberClaims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
-    let voter_claims = claims.iter().filter(|(node, ..)| voters.contains(node));
+fn log_time_bound(
+    all_watermarks: &MemberWatermarks,
+    wall: Option<WallTime>,
+    voters: &[NodeId],
+) -> WallTime {
+    let voter_watermarks = all_watermarks.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(
-        || voter_claims.map(|(.., claim)| claim.purgeable.until).max().unwrap_or_default(),
+        || {
+            voter_watermarks
+                .map(|(.., watermarks)| watermarks.purgeable.until)
+                .max()
+                .unwrap_or_default()
+        },
         bucket_floor,
     )
 }
 
-/// Prepares the publication of a claim, and raises the horizon to its `held` dots. Returns the claim as it will be
+/// Prepares the publication of a claim, and raises the horizon to its `stable_dots` dots. Returns the claim as it will be
 /// written and its cell, or `None` if the claim is too large.
-pub(crate) fn claim_cell(
+pub(crate) fn watermarks_cell(
     state: &mut Replicated,
-    claim: ExpiryClaim,
+    watermarks: ExpiryWatermarks,
     output: &mut Output,
-) -> Option<(ExpiryClaim, CellWrite)> {
+) -> Option<(ExpiryWatermarks, CellWrite)> {
     // A claim from an earlier incarnation may list dots that were lost with that incarnation, so leave those out.
-    let claim = ExpiryClaim { held: claim.held.intersection(state.vector()), ..claim };
-    let value = claim.encode();
-    if value.len() > CLAIM_BYTES_MAX {
+    let watermarks = ExpiryWatermarks {
+        stable_dots: watermarks.stable_dots.intersection(state.vector()),
+        ..watermarks
+    };
+    let value = watermarks.encode();
+    if value.len() > WATERMARKS_BYTES_MAX {
         return None;
     }
     // Raise the horizon first, so that no node that lacks these dots is admitted.
-    state.advance_horizon(&claim.held, output);
+    state.advance_horizon(&watermarks.stable_dots, output);
     let field = Field::new(&state.config().node.to_bytes());
-    let (key, seen) = state.store().prepare(CLAIMS_KEY, &field, state.config().origin);
+    let (key, seen) = state.store().prepare_write(WATERMARKS_KEY, &field, state.config().origin);
     let cell = CellWrite { key, field, content: Content::from(value), seen };
-    Some((claim, cell))
+    Some((watermarks, cell))
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::claim::CLAIMS_KEY;
+use crate::protocol::store::claim::WATERMARKS_KEY;
 
 /// How often a server checks for origins to fold.
 pub(crate) const FOLD_INTERVAL: Duration = Duration::from_secs(10);
@@ -77,10 +77,10 @@ const ANNOUNCEMENT_FIELD: &[u8] = &[0];
 pub(crate) struct Folding {
     /// The time between two checks for origins to fold. `None` if this replica never leads.
     interval: Option<Duration>,
-    next_check: Option<Time>,
+    next_check_at: Option<Time>,
     attempt: Option<Attempt>,
     /// When the next batch of keys is pruned (see `prune`), and the store slot at which it begins.
-    pruning: Option<(Time, usize)>,
+    next_pruning: Option<(Time, usize)>,
 }
 
 /// A fold that this node leads.
@@ -107,7 +107,7 @@ enum Stage {
 }
 
 /// The leader's next action.
-pub(crate) enum Step {
+pub(crate) enum LeaderAction {
     Wait,
     Write(CellWrite),
     Apply(Fold),
@@ -123,19 +123,19 @@ pub(crate) struct LogDependencies {
 impl Folding {
     /// Schedules the first check. Without an `interval`, this replica only follows other members' folds.
     pub(crate) fn start(&mut self, now: Time, interval: Option<Duration>) {
-        (self.interval, self.next_check) = (interval, interval.map(|interval| now + interval));
+        (self.interval, self.next_check_at) = (interval, interval.map(|interval| now + interval));
         self.restart_pruning(now);
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.next_check.into_iter().chain(self.pruning.map(|(at, _)| at)).min()
+        self.next_check_at.into_iter().chain(self.next_pruning.map(|(at, _)| at)).min()
     }
 
     /// Returns whether a check is due, in which the leader begins or advances a fold. If so, schedules the next one.
-    pub(crate) fn begin_step(&mut self, now: Time) -> bool {
-        let is_due = self.next_check.is_some_and(|at| at <= now);
+    pub(crate) fn begin_check(&mut self, now: Time) -> bool {
+        let is_due = self.next_check_at.is_some_and(|at| at <= now);
         if is_due {
-            self.next_check = self.interval.map(|interval| now + interval);
+            self.next_check_at = self.interval.map(|interval| now + interval);
         }
         is_due
     }
@@ -148,7 +148,7 @@ impl Folding {
     /// If it had to start over, a member that restarts often would prevent every fold.
     pub(crate) fn pause(&mut self, now: Time) {
         if self.attempt.is_some() {
-            self.next_check =
+            self.next_check_at =
                 self.interval.map(|interval| now + interval / PAUSED_POLLS_PER_INTERVAL);
         }
     }
@@ -166,7 +166,7 @@ impl Folding {
         self.attempt.take_if(|attempt| attempt.began_under != began_under);
         if self.attempt.is_none() {
             let dropped = finished_origins(state, roster, log_dependencies);
-            let is_alone = roster.actives().all(|(node, _)| node == state.config().node);
+            let is_alone = roster.active_members().all(|(node, _)| node == state.config().node);
             let is_minority = roster.may_be_minority(state.vector().floor());
             let origins_min = match (is_minority, is_alone && marker.is_none()) {
                 (true, _) => MINORITY_ORIGINS_MIN,
@@ -183,13 +183,14 @@ impl Folding {
             // last fold. Suppose that a cluster of 3 replaces one machine per month. Without folds it would soon have
             // more recently retired members than active ones, and would take itself for the smaller side of a network
             // partition.
-            let is_due = must_repeat || !roster.recently_retired(state.vector().floor()).is_empty();
+            let has_other_reason =
+                must_repeat || !roster.recently_retired(state.vector().floor()).is_empty();
             let (awaited, stage) = (dropped.clone(), Stage::Picked);
-            self.attempt = (dropped.len() >= origins_min || is_due && !is_minority)
+            self.attempt = (dropped.len() >= origins_min || has_other_reason && !is_minority)
                 .then_some(Attempt { began_under, dropped, awaited, stage });
         }
         if self.attempt.is_some() {
-            self.next_check =
+            self.next_check_at =
                 self.interval.map(|interval| state.now() + interval / POLLS_PER_INTERVAL);
         }
         self.attempt.is_some()
@@ -203,19 +204,19 @@ impl Folding {
         roster: &Roster,
         log_dependencies: &LogDependencies,
         stable: &VersionVector,
-    ) -> Step {
+    ) -> LeaderAction {
         let Some(attempt) = self.attempt.as_mut().filter(|it| stable.covers(&it.awaited)) else {
-            return Step::Wait;
+            return LeaderAction::Wait;
         };
         // Start over if the picked origins have changed: more of their dots may have arrived, or a member may have been
         // retired or have returned.
         let finished = finished_origins(state, roster, log_dependencies);
-        if !attempt.dropped.iter().all(|(origin, held)| finished.origin(origin) == Some(held)) {
+        if !attempt.dropped.iter().all(|(origin, dots)| finished.origin(origin) == Some(dots)) {
             self.attempt = None;
-            return Step::Wait;
+            return LeaderAction::Wait;
         }
         match attempt.stage {
-            Stage::Picked => Step::Write(fold_cell(state, ANNOUNCEMENT_FIELD, Vec::new())),
+            Stage::Picked => LeaderAction::Write(fold_cell(state, ANNOUNCEMENT_FIELD, Vec::new())),
             Stage::Announced(stamp) => {
                 let marker = marker(stamp.lamport, state.rng().u32(..));
                 let dropped = attempt.dropped.clone();
@@ -227,17 +228,22 @@ impl Folding {
                 // which protects this node's own record of the current fold.
                 let field =
                     [&state.config().node.to_bytes()[..], &[parameters.number as u8 % 2]].concat();
-                Step::Write(fold_cell(state, &field, Fold::encode(&parameters, state.fold())))
+                LeaderAction::Write(fold_cell(
+                    state,
+                    &field,
+                    Fold::encode(&parameters, state.fold()),
+                ))
             }
             Stage::Recorded(marker) => {
                 self.attempt = None;
                 let fold = state.store().fold_record(Some(marker));
-                fold.filter(|it| can_apply(state, it)).map_or(Step::Wait, Step::Apply)
+                fold.filter(|it| can_apply(state, it))
+                    .map_or(LeaderAction::Wait, LeaderAction::Apply)
             }
         }
     }
 
-    /// Records that the cell of [`Step::Write`] was written with `stamp`. The next step waits until all dots that this
+    /// Records that the cell of [`LeaderAction::Write`] was written with `stamp`. The next step waits until all dots that this
     /// node has now are stable, including that cell's.
     pub(crate) fn record_written(&mut self, state: &Replicated, stamp: Stamp) {
         let Some(attempt) = &mut self.attempt else { return };
@@ -249,38 +255,39 @@ impl Folding {
 
     /// Makes `prune` start again at the first key, as is needed after a start, a fold or a join.
     pub(crate) fn restart_pruning(&mut self, now: Time) {
-        self.pruning = Some(self.pruning.map_or((now, 0), |(at, _)| (at, 0)));
+        self.next_pruning = Some(self.next_pruning.map_or((now, 0), |(at, _)| (at, 0)));
     }
 
     /// Prunes the next keys, if that is due. Each cell lists the dots that its writer had seen, and pruning removes
     /// from those lists the origins that the current fold has dropped.
     pub(crate) fn prune(&mut self, state: &mut Replicated, now: Time) {
-        let Some((_, from)) = self.pruning.take_if(|(at, _)| *at <= now) else { return };
+        let Some((_, from)) = self.next_pruning.take_if(|(at, _)| *at <= now) else { return };
         let Some(fold) = state.fold().cloned() else { return };
-        let end = state.store().slots().min(from + PRUNE_KEYS_MAX);
-        state.store_mut().prune_seen(from..end, &fold);
-        self.pruning = (end < state.store().slots()).then(|| (now + PRUNE_PAUSE, end));
+        let end = state.store().key_id_count().min(from + PRUNE_KEYS_MAX);
+        state.store_mut().prune_causal_contexts(from..end, &fold);
+        self.next_pruning = (end < state.store().key_id_count()).then(|| (now + PRUNE_PAUSE, end));
     }
 }
 
 /// Whether applying `fold` here gives the same result as at its leader.
 pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
-    let (held, parameters) = (state.vector(), &fold.parameters);
-    let has_same_dots = |(origin, dots)| held.origin(origin) == Some(dots);
+    let (ours, parameters) = (state.vector(), &fold.parameters);
+    let has_same_dots = |(origin, dots)| ours.origin(origin) == Some(dots);
     // This replica may have cells that the leader lacked when it wrote the record. Two kinds would give different sums
     // here. A write at or below the floor may supersede some of the counts to be merged. And a live cell whose field
     // names a dropped origin may itself be such a count; it can be an orphan that was applied again.
     let changes_merged_cells = |(stamp, cell): (Stamp, CellWrite)| {
-        let owner = role::owner(&cell.key, &cell.field).filter(|_| cell.content.value().is_some());
+        let owner = role::origin_in_field(&cell.key, &cell.field)
+            .filter(|_| cell.content.value().is_some());
         !cell.key.is_reserved()
             && (stamp.lamport <= fold.floor()
                 || owner.is_some_and(|origin| parameters.dropped.origin(origin).is_some()))
     };
-    let dots_outside_record = held.without(&parameters.cut).without(&parameters.dropped);
-    held.marker() == parameters.previous
+    let dots_outside_record = ours.without(&parameters.cut).without(&parameters.dropped);
+    ours.marker() == parameters.previous
         && state.may(Duty::Vouch)
         && !fold.drops(state.config().origin)
-        && held.covers(&parameters.cut)
+        && ours.covers(&parameters.cut)
         && parameters.dropped.iter().all(has_same_dots)
         && !(fold.merges_cells()
             && state.store().cells_among(&dots_outside_record).any(changes_merged_cells))
@@ -298,7 +305,9 @@ fn finished_origins(
     let in_use = [Some(state.config().origin), log_dependencies.log_origin, marker_origin];
     let retained = roster.retained(&log_dependencies.voters).into_iter();
     let member_origins = retained.flat_map(|node| roster.open_origins(node));
-    member_origins.chain(in_use.into_iter().flatten()).for_each(|origin| finished.forget(origin));
+    member_origins
+        .chain(in_use.into_iter().flatten())
+        .for_each(|origin| finished.remove_origin(origin));
     finished
 }
 
@@ -312,11 +321,11 @@ fn fold_parameters(
 ) -> FoldParameters {
     let previous = state.vector().marker();
     let mut cut = state.vector().without(&dropped);
-    previous.into_iter().for_each(|it| cut.forget(it.origin));
+    previous.into_iter().for_each(|it| cut.remove_origin(it.origin));
     // The roster is stored under the key `RESERVED_PREFIX`. Both keys have one cell per member, with its id as the
     // field.
     let cells =
-        [RESERVED_PREFIX, CLAIMS_KEY].into_iter().flat_map(|key| state.store().cells_of(key));
+        [RESERVED_PREFIX, WATERMARKS_KEY].into_iter().flat_map(|key| state.store().cells_of(key));
     let is_retained = |field: &Field| {
         field.as_bytes().try_into().is_ok_and(|id| retained.contains(&NodeId::from_bytes(id)))
     };
@@ -331,6 +340,6 @@ fn fold_parameters(
 /// Builds a cell of `FOLD_KEY`: the announcement or a fold record.
 fn fold_cell(state: &Replicated, field: &[u8], value: Vec<u8>) -> CellWrite {
     let field = Field::new(field);
-    let (key, seen) = state.store().prepare(FOLD_KEY, &field, state.config().origin);
+    let (key, seen) = state.store().prepare_write(FOLD_KEY, &field, state.config().origin);
     CellWrite { key, field, content: Content::from(value), seen }
 }

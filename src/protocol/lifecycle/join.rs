@@ -15,7 +15,7 @@
 //!
 //! `FullCopy` gathers the peer's cells, and `plan` computes a [`Plan`]. The shard applies the plan in one step, so an
 //! interrupted join changes nothing, and a repeated join is idempotent. The exception is a replica that began without
-//! data, which merges new cells as they arrive (`Streamed`).
+//! data, which merges new cells as they arrive (`EarlyMerge`).
 //!
 //! A cell is *shared* if both sides store the same version of it. A *reserved* key stores the cluster's own data, such
 //! as the roster. A *count* is the cell with the total of one origin's increments of a counter, and each further
@@ -31,21 +31,21 @@ use super::backdate::backdate;
 use super::roster::declared_level;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Stamped, Write};
-use crate::protocol::model::fold::{Context, FOLD_KEY, Fold};
+use crate::protocol::model::fold::{CausalContext, FOLD_KEY, Fold};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Lamport};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::claim::{CLAIMS_KEY, ExpiryClaim, Purgeable};
+use crate::protocol::store::claim::{ExpiryWatermarks, Purgeable, WATERMARKS_KEY};
 use crate::protocol::wire::ledger::Ledger;
-use disposition::{CellDisposition, Sides, is_live_count};
+use disposition::{CellDisposition, KeySides, is_live_count};
 
 /// Which of the peer's cells are merged as soon as they arrive. Only cells of client keys that this replica has not
 /// seen qualify. All other cells that it lacks are buffered and then journaled in one step, which doubles their memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Streamed {
+pub(crate) enum EarlyMerge {
     #[default]
     Nothing,
     /// Only the cells of keys that the store does not have yet. It is used after an earlier copy was interrupted.
@@ -56,17 +56,17 @@ pub(crate) enum Streamed {
 /// The part of a peer's full copy that has arrived so far.
 #[derive(Debug, Default)]
 pub(crate) struct FullCopy {
-    streamed: Streamed,
+    early_merge: EarlyMerge,
     /// The dots of the received cells that this replica holds too.
-    shared: VersionVector,
+    shared_dots: VersionVector,
     /// The shared cells that are live counts. A client may increment such a counter here before the join, which
     /// overwrites the shared version in the store. Without this copy of that version, the plan could not tell that the
     /// peer still has the count, and might conclude that the peer has deleted it.
     shared_counts: Vec<Stamped>,
     /// The received cells that this replica does not hold.
-    cells: BTreeMap<Key, Vec<Stamped>>,
+    unshared_cells: BTreeMap<Key, Vec<Stamped>>,
     /// The sequence number and Lamport counter of each origin's latest cell in the copy.
-    latest: BTreeMap<Origin, (u64, Lamport)>,
+    latest_by_origin: BTreeMap<Origin, (u64, Lamport)>,
 }
 
 /// How far this replica's own state can be relied on.
@@ -82,7 +82,7 @@ pub(crate) struct Trust<'a> {
     /// because this replica has seen it and lacks it. The other members could learn of such a delete only by joining
     /// this replica's copy, which voters cannot do. `disposition` turns each such delete into a new tombstone or an
     /// orphan instead.
-    pub(crate) left_out: Option<&'a Ledger>,
+    pub(crate) left_out_ledger: Option<&'a Ledger>,
 }
 
 /// The changes that a join makes.
@@ -94,14 +94,14 @@ pub(crate) struct Plan {
     pub(crate) to_merge: Vec<Stamped>,
     pub(crate) orphans: Vec<Stamped>,
     /// The dots of this replica's cells of client keys that the peer has not seen, and that stay in the store.
-    pub(crate) kept: VersionVector,
+    pub(crate) kept_dots: VersionVector,
     /// The replica's new version vector.
     pub(crate) vector: VersionVector,
     /// The replica's new horizon.
     pub(crate) horizon: VersionVector,
     /// Whether the new vector or horizon lacks dots of the old one. A replay of the journal merges the old and the new,
     /// which would bring those dots back, so the whole state must be journaled again.
-    pub(crate) shrinks: bool,
+    pub(crate) loses_dots: bool,
 }
 
 /// Why a copy cannot be joined now.
@@ -109,10 +109,10 @@ pub(crate) struct Plan {
 pub(crate) enum JoinBlocker {
     /// The copy lacks the record of the peer's fold, or data that this replica needs from it, such as the base of a
     /// mode switch.
-    Incomplete,
+    IncompleteCopy,
     /// This replica has cells of an origin that the peer's fold has dropped. Members below wire level 23 would reject
     /// those cells.
-    Level,
+    WireLevelTooLow,
 }
 
 /// The peer's side of a join.
@@ -128,7 +128,7 @@ struct Join<'a> {
     state: &'a Replicated,
     trust: Trust<'a>,
     /// The peer's causal context.
-    theirs: Context<'a>,
+    their_context: CausalContext<'a>,
     copy: &'a FullCopy,
     /// This replica's fold, if the peer has not applied it.
     unshared_fold: Option<&'a Fold>,
@@ -144,7 +144,7 @@ struct Join<'a> {
 impl Peer<'_> {
     /// Returns the record of the peer's fold, if it has folded.
     pub(crate) fn fold(&self, state: &Replicated) -> Result<Option<Fold>, JoinBlocker> {
-        let record = |marker| self.copy.find_fold(state, marker).ok_or(JoinBlocker::Incomplete);
+        let record = |marker| self.copy.find_fold(state, marker).ok_or(JoinBlocker::IncompleteCopy);
         self.vector.marker().map(record).transpose()
     }
 }
@@ -157,55 +157,62 @@ impl Plan {
 }
 
 impl FullCopy {
-    pub(crate) fn new(streamed: Streamed) -> Self {
-        Self { streamed, ..Self::default() }
+    pub(crate) fn new(early_merge: EarlyMerge) -> Self {
+        Self { early_merge, ..Self::default() }
     }
 
     /// Adds the writes of a chunk, and returns those that the caller must merge at once.
     pub(crate) fn add(&mut self, state: &Replicated, writes: Vec<Write>) -> Vec<Write> {
-        let mut streamed = Vec::new();
+        let mut to_merge_now = Vec::new();
         for write in writes {
             let (stamp, last) = (write.stamp, write.last_dot());
-            let latest = self.latest.entry(stamp.origin).or_insert((0, stamp.lamport));
+            let latest = self.latest_by_origin.entry(stamp.origin).or_insert((0, stamp.lamport));
             *latest = (*latest).max((last.seq, stamp.lamport));
             let dots = (write.seq..=last.seq).map(|seq| Dot { seq, ..last });
             let is_new = |(dot, cell): (Dot, &CellWrite)| {
                 !cell.key.is_reserved()
-                    && !state.context().contains(dot)
-                    && (self.streamed == Streamed::All || !state.store().has_cells(&cell.key))
+                    && !state.causal_context().contains(dot)
+                    && (self.early_merge == EarlyMerge::All || !state.store().has_cells(&cell.key))
             };
-            if self.streamed != Streamed::Nothing && dots.clone().zip(&write.cells).all(is_new) {
+            if self.early_merge != EarlyMerge::Nothing && dots.clone().zip(&write.cells).all(is_new)
+            {
                 // A write that is merged at once counts as shared from then on.
-                self.shared.insert_all(stamp.origin, write.seq, last.seq);
-                streamed.push(write);
+                self.shared_dots.insert_all(stamp.origin, write.seq, last.seq);
+                to_merge_now.push(write);
                 continue;
             }
             for (dot, cell) in dots.zip(write.cells) {
-                if holds_version(state, &(stamp, dot, cell.clone())) {
-                    self.shared.insert(dot);
+                if stores_version(state, &(stamp, dot, cell.clone())) {
+                    self.shared_dots.insert(dot);
                     self.shared_counts.extend(is_live_count(&cell).then_some((stamp, dot, cell)));
                 } else {
-                    self.cells.entry(cell.key.clone()).or_default().push((stamp, dot, cell))
+                    self.unshared_cells
+                        .entry(cell.key.clone())
+                        .or_default()
+                        .push((stamp, dot, cell))
                 }
             }
         }
-        streamed
+        to_merge_now
     }
 
     /// Returns the wire level that is in use according to the peer's roster.
     pub(crate) fn level(&self) -> u8 {
-        let reserved =
-            self.cells.iter().filter(|(key, _)| key.is_reserved()).flat_map(|(_, cells)| cells);
+        let reserved = self
+            .unshared_cells
+            .iter()
+            .filter(|(key, _)| key.is_reserved())
+            .flat_map(|(_, cells)| cells);
         reserved.filter_map(|(.., cell)| declared_level(cell)).max().unwrap_or_default()
     }
 
     /// Returns the expiry claim that `node` has published, in the version that the peer has.
-    fn claim(&self, state: &Replicated, node: NodeId) -> Option<ExpiryClaim> {
-        let own = state.store().cells_of(CLAIMS_KEY);
-        let shared = own.iter().filter(|(_, dot, _)| self.shared.contains(*dot));
-        let mut all = self.cells.get(CLAIMS_KEY).into_iter().flatten().chain(shared);
+    fn watermarks_of(&self, state: &Replicated, node: NodeId) -> Option<ExpiryWatermarks> {
+        let own = state.store().cells_of(WATERMARKS_KEY);
+        let shared = own.iter().filter(|(_, dot, _)| self.shared_dots.contains(*dot));
+        let mut all = self.unshared_cells.get(WATERMARKS_KEY).into_iter().flatten().chain(shared);
         let (.., cell) = all.find(|(.., cell)| *cell.field == node.to_bytes())?;
-        ExpiryClaim::decode(cell.content.value()?)
+        ExpiryWatermarks::decode(cell.content.value()?)
     }
 
     /// Returns the record of the fold with this marker, from the copy or else from the local store.
@@ -215,7 +222,7 @@ impl FullCopy {
             Content::Tombstone => None,
         };
         let mut records =
-            self.cells.get(&Key::from(FOLD_KEY)).into_iter().flatten().filter_map(decode);
+            self.unshared_cells.get(&Key::from(FOLD_KEY)).into_iter().flatten().filter_map(decode);
         records
             .find(|it| it.parameters.marker == marker)
             .or_else(|| state.store().fold_record(Some(marker)))
@@ -223,7 +230,7 @@ impl FullCopy {
 }
 
 /// Whether this replica holds exactly this version of a cell.
-fn holds_version(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
+fn stores_version(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
     state.store().cell(*dot).is_some_and(|(own_stamp, own)| {
         (own_stamp, &own.key, &own.field, &own.content)
             == (*stamp, &cell.key, &cell.field, &cell.content)
@@ -232,11 +239,15 @@ fn holds_version(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
 
 /// Whether this replica, with the context `ours`, has seen every dot in a peer's `horizon` and every dot that the
 /// peer's `fold` has dropped. If so, it has missed none of the deletes whose tombstones the peer no longer has.
-fn has_seen_collected(ours: Context<'_>, horizon: &VersionVector, fold: Option<&Fold>) -> bool {
+fn has_seen_collected(
+    ours: CausalContext<'_>,
+    horizon: &VersionVector,
+    fold: Option<&Fold>,
+) -> bool {
     let Some(Fold { parameters, .. }) = fold else { return ours.covers(horizon) };
     let mut collected = horizon.clone();
     // The fold's marker is not the dot of a write, so it is checked separately.
-    collected.forget(parameters.marker.origin);
+    collected.remove_origin(parameters.marker.origin);
     // This replica has seen the folded dots if it has applied the fold, or has the previous fold and the dropped dots.
     ours.covers(&collected)
         && (ours.has_applied(parameters.marker)
@@ -259,29 +270,31 @@ pub(crate) fn plan(
     });
     let fold = peer.fold(state)?;
     let Peer { node, mut copy, vector, horizon } = peer;
-    let theirs = Context { vector, fold: fold.as_ref() };
-    let unshared_fold = state.fold().filter(|own| !theirs.has_applied(own.parameters.marker));
-    let purgeable = copy.claim(state, node).unwrap_or_default().purgeable;
+    let their_context = CausalContext { vector, fold: fold.as_ref() };
+    let unshared_fold =
+        state.fold().filter(|own| !their_context.has_applied(own.parameters.marker));
+    let purgeable = copy.watermarks_of(state, node).unwrap_or_default().purgeable;
     // Gather the keys on which the two sides differ, each with the cells that only the peer has. A count that was
     // shared when it arrived may have been overwritten here since. Only the peer has that version now.
-    let mut cells = std::mem::take(&mut copy.cells);
+    let mut cells = std::mem::take(&mut copy.unshared_cells);
     let is_replaced = |(_, dot, _): &Stamped| state.store().stamp(*dot).is_none();
-    for (stamp, dot, count) in copy.shared_counts.drain(..).filter(is_replaced) {
-        cells.entry(count.key.clone()).or_default().push((stamp, dot, count));
+    for (stamp, dot, count_cell) in copy.shared_counts.drain(..).filter(is_replaced) {
+        cells.entry(count_cell.key.clone()).or_default().push((stamp, dot, count_cell));
     }
     // Add the keys with a cell that only this replica has. `folded_dots` returns the dots of the stored origins that a
     // vector lacks, so with an empty vector it includes every stored cell.
-    let unshared = state.store().folded_dots(&empty).without(&copy.shared);
+    let unshared = state.store().folded_dots(&empty).without(&copy.shared_dots);
     for (_, cell) in state.store().cells_among(&unshared) {
         cells.entry(cell.key).or_default();
     }
     let their_origins: BTreeSet<_> =
         cells.values().flatten().map(|(stamp, ..)| stamp.origin).collect();
-    let has_unseen_deletes = !has_seen_collected(state.context(), horizon, theirs.fold);
+    let has_unseen_deletes =
+        !has_seen_collected(state.causal_context(), horizon, their_context.fold);
     let join = Join {
         state,
         trust,
-        theirs,
+        their_context,
         copy: &copy,
         unshared_fold,
         has_no_peer,
@@ -292,14 +305,14 @@ pub(crate) fn plan(
     let deleted = cells.into_iter().flat_map(|(key, cells)| join.plan_key(key, cells, &mut plan));
     let tombstones = join.backdated_tombstones(deleted.collect());
     plan.to_merge.extend(tombstones);
-    join.plan_context(their_origins, horizon, &mut plan)?;
+    join.plan_vector_and_horizon(their_origins, horizon, &mut plan)?;
     Ok(plan)
 }
 
 impl Join<'_> {
     /// Whether a peer's cell counts as deleted if this replica has seen it and no longer holds it.
     fn trusts_own_deletes(&self) -> bool {
-        !self.trust.is_damaged && self.trust.left_out.is_none()
+        !self.trust.is_damaged && self.trust.left_out_ledger.is_none()
     }
 
     /// Creates a tombstone for each of these cells. Its stamp is just above the cell's, so it deletes no later write.
@@ -318,17 +331,18 @@ impl Join<'_> {
     fn plan_key(&self, key: Key, cells: Vec<Stamped>, plan: &mut Plan) -> Vec<Stamped> {
         // This replica may have received some of those cells from other peers since they arrived.
         let (arrived_since, only_theirs): (Vec<_>, Vec<_>) =
-            cells.into_iter().partition(|version| holds_version(self.state, version));
+            cells.into_iter().partition(|version| stores_version(self.state, version));
         let arrived_since: BTreeSet<_> = arrived_since.into_iter().map(|(_, dot, _)| dot).collect();
-        let is_shared =
-            |(_, dot, _): &Stamped| self.copy.shared.contains(*dot) || arrived_since.contains(dot);
+        let is_shared = |(_, dot, _): &Stamped| {
+            self.copy.shared_dots.contains(*dot) || arrived_since.contains(dot)
+        };
         let (shared, only_ours): (Vec<_>, Vec<_>) =
             self.state.store().cells_of(&key).into_iter().partition(is_shared);
-        let sides = Sides::new(self, &key, shared, only_ours, only_theirs);
+        let sides = KeySides::new(self, &key, shared, only_ours, only_theirs);
         let (dispositions, mut removed) = (sides.dispositions(), VersionVector::default());
         // If one of this replica's cells or deletes becomes an orphan or is redundant, the key takes the peer's
         // content. This replica's deletes must then not remove any of the peer's cells.
-        let is_contested = dispositions.iter().any(|(_, disposition)| {
+        let takes_peer_content = dispositions.iter().any(|(_, disposition)| {
             !matches!(
                 disposition,
                 CellDisposition::Keep | CellDisposition::Remove | CellDisposition::NeedsTombstone
@@ -337,7 +351,7 @@ impl Join<'_> {
         // The same holds for a reserved key if this replica has a fold that the peer lacks. A missing cell may then
         // have been removed by that fold, and not by a delete.
         let applies_deletes = self.trusts_own_deletes()
-            && !is_contested
+            && !takes_peer_content
             && (self.unshared_fold.is_none() || !key.is_reserved());
         let cleared_dots = self.plan_their_cells(&sides, applies_deletes, plan);
         let our_dots: BTreeSet<_> = sides.only_ours.iter().map(|(_, dot, _)| *dot).collect();
@@ -346,7 +360,7 @@ impl Join<'_> {
             let (_, dot, _) = version;
             // A cell of ours that is not kept is removed, unless it stays as a tombstone.
             match disposition {
-                CellDisposition::Keep if !key.is_reserved() => _ = plan.kept.insert(dot),
+                CellDisposition::Keep if !key.is_reserved() => _ = plan.kept_dots.insert(dot),
                 CellDisposition::Keep | CellDisposition::NeedsTombstone => {}
                 _ if our_dots.contains(&dot) && !cleared_dots.contains(&dot) => {
                     _ = removed.insert(dot)
@@ -369,7 +383,7 @@ impl Join<'_> {
     /// not merged. Returns the dots of the cells whose value was cleared here, and which stay as tombstones.
     fn plan_their_cells(
         &self,
-        sides: &Sides<'_>,
+        sides: &KeySides<'_>,
         applies_deletes: bool,
         plan: &mut Plan,
     ) -> BTreeSet<Dot> {
@@ -384,13 +398,13 @@ impl Join<'_> {
                 })
             {
                 cleared_dots.insert(*dot);
-            } else if applies_deletes && sides.has_deleted_part(*stamp, *dot, cell) {
+            } else if applies_deletes && sides.has_deleted_increments(*stamp, *dot, cell) {
                 // The peer's count has new increments, but also some that this replica has deleted. They cannot be told
                 // apart, so an operator has to decide.
                 plan.orphans.push((*stamp, *dot, cell.clone()));
             } else if !applies_deletes
                 || own.is_some()
-                || !self.state.context().contains(*dot)
+                || !self.state.causal_context().contains(*dot)
                 || sides.may_be_folded(cell)
             {
                 // This replica has not deleted the cell, or its deletes do not apply. It has not deleted a cell whose
@@ -403,13 +417,13 @@ impl Join<'_> {
     }
 
     /// Computes the new vector and horizon. `their_origins` are the origins of the peer's cells.
-    fn plan_context(
+    fn plan_vector_and_horizon(
         &self,
         their_origins: BTreeSet<Origin>,
         horizon: &VersionVector,
         plan: &mut Plan,
     ) -> Result<(), JoinBlocker> {
-        let Self { state, trust, theirs, unshared_fold, .. } = self;
+        let Self { state, trust, their_context, unshared_fold, .. } = self;
         let mut ours = self.own_dots(their_origins, plan);
         let mut new_horizon = state.horizon().clone();
         // Normally the replica keeps its horizon. A member that lacks those dots then has to join this replica's copy,
@@ -420,45 +434,47 @@ impl Join<'_> {
         // - It is damaged, so a cell that it lacks may have been lost and not deleted.
         // - It never had a peer, so no other node has the cells that it deleted.
         // - It was left out, and the members cannot join its copy. That is so in strong mode, and if a strong epoch
-        //   began below wire level 24 (`legacy_epoch`, `merges_late_writes`).
+        //   began below wire level 24 (`legacy_epoch`, `allows_late_writes`).
         let members_cannot_join = |ledger: &Ledger| {
             ledger.mode() == Mode::Strong
-                || !ledger.merges_late_writes()
+                || !ledger.allows_late_writes()
                 || ledger.legacy_epoch().is_some()
         };
         if trust.is_damaged
             || trust.never_had_peer
-            || trust.left_out.is_some_and(members_cannot_join)
+            || trust.left_out_ledger.is_some_and(members_cannot_join)
         {
             new_horizon = VersionVector::default();
         }
         // The peer's fold replaces this replica's.
         if let Some(marker) = state.vector().marker() {
-            ours.forget(marker.origin);
-            new_horizon.forget(marker.origin);
+            ours.remove_origin(marker.origin);
+            new_horizon.remove_origin(marker.origin);
         }
-        ours.merge(theirs.vector);
+        ours.merge(their_context.vector);
         plan.to_merge.iter().for_each(|(_, dot, _)| _ = ours.insert(*dot));
         new_horizon.merge(horizon);
         for vector in [&mut ours, &mut new_horizon] {
-            theirs.fold.inspect(|fold| fold.strip(vector));
+            their_context.fold.inspect(|fold| fold.remove_dropped_from(vector));
         }
-        plan.shrinks = trust.is_damaged
+        plan.loses_dots = trust.is_damaged
             || unshared_fold.is_some()
-            || !Context { vector: &new_horizon, ..*theirs }.covers(state.horizon());
+            || !CausalContext { vector: &new_horizon, ..*their_context }.covers(state.horizon());
         // Below wire level 23, a vector must not list an origin that its fold has dropped.
-        if let Some(fold) = theirs.fold.filter(|_| state.level().get() < LEVEL_23) {
+        if let Some(fold) = their_context.fold.filter(|_| state.level().get() < LEVEL_23) {
             let dropped_origins: Vec<_> = ours
                 .iter()
                 .map(|(origin, _)| origin)
                 .filter(|origin| fold.drops(*origin))
                 .collect();
-            if dropped_origins.iter().any(|origin| plan.kept.origin(*origin).is_some()) {
-                return Err(JoinBlocker::Level);
+            if dropped_origins.iter().any(|origin| plan.kept_dots.origin(*origin).is_some()) {
+                return Err(JoinBlocker::WireLevelTooLow);
             }
-            plan.shrinks |= !dropped_origins.is_empty();
+            plan.loses_dots |= !dropped_origins.is_empty();
             dropped_origins.into_iter().for_each(|origin| {
-                [&mut ours, &mut new_horizon].into_iter().for_each(|vector| vector.forget(origin))
+                [&mut ours, &mut new_horizon]
+                    .into_iter()
+                    .for_each(|vector| vector.remove_origin(origin))
             });
         }
         (plan.vector, plan.horizon) = (ours, new_horizon);
@@ -474,8 +490,8 @@ impl Join<'_> {
         if trust.is_damaged {
             // The vector may list cells that were lost. Keep only the dots of the cells that stay in the store, and all
             // dots of this node's current origin.
-            ours = plan.kept.clone();
-            ours.merge(&self.copy.shared);
+            ours = plan.kept_dots.clone();
+            ours.merge(&self.copy.shared_dots);
             let own_last_dot = state.last_dot();
             (1..=own_last_dot.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own_last_dot }));
             store.reserved_dots().into_iter().for_each(|dot| _ = ours.insert(dot));
@@ -487,21 +503,24 @@ impl Join<'_> {
             their_origins
                 .into_iter()
                 .chain(stored.iter().map(|(origin, _)| origin))
-                .for_each(|origin| ours.merge(&fold.held(origin)));
+                .for_each(|origin| ours.merge(&fold.listed_dots(origin)));
         }
         ours
     }
 
     /// Whether the peer has certainly seen no version of this local count, so that all its increments are new to the
     /// peer. Returns false if in doubt. The count's *owner* is the origin that made the increments.
-    fn is_new_count(&self, (stamp, dot, cell): &Stamped) -> bool {
-        let Some(owner) = role::owner(&cell.key, &cell.field).filter(|_| !self.has_no_peer) else {
+    fn is_count_unseen_by_peer(&self, (stamp, dot, cell): &Stamped) -> bool {
+        let Some(owner) =
+            role::origin_in_field(&cell.key, &cell.field).filter(|_| !self.has_no_peer)
+        else {
             return false;
         };
         // Find the owner's last dot that the peer has seen. Ignore dots after this version of the count: a handshake
         // may have brought the peer a later roster entry of the owner, without the writes before it.
-        let seen_seq =
-            self.theirs.last(owner, if dot.origin == owner { dot.seq } else { u64::MAX });
+        let seen_seq = self
+            .their_context
+            .last_seq(owner, if dot.origin == owner { dot.seq } else { u64::MAX });
         if seen_seq == 0 || dot.origin != owner {
             return seen_seq == 0;
         }
@@ -516,12 +535,16 @@ impl Join<'_> {
         let next_stored = store
             .next_seq(owner, seen_seq)
             .and_then(|seq| Some((seq, store.stamp(Dot { seq, ..*dot })?.lamport)));
-        let known_versions =
-            [next_stored, self.copy.latest.get(&owner).copied(), Some((dot.seq, stamp.lamport))];
-        // For a count, `floor` is the stamp of its first increment. A count with `is_first_count` has no earlier
+        let known_versions = [
+            next_stored,
+            self.copy.latest_by_origin.get(&owner).copied(),
+            Some((dot.seq, stamp.lamport)),
+        ];
+        // For a count, `superseding_threshold` is the stamp of its first increment. A count with `lacks_start_stamp` has no earlier
         // version.
-        let count_start = role::floor(role::Role::Count, *stamp, &cell.content).lamport.0;
-        role::is_first_count(&cell.content)
+        let count_start =
+            role::superseding_threshold(role::Role::Count, *stamp, &cell.content).lamport.0;
+        role::lacks_start_stamp(&cell.content)
             || known_versions
                 .into_iter()
                 .flatten()

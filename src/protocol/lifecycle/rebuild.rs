@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use super::join::{FullCopy, JoinBlocker, Peer, Plan, Streamed, Trust, plan};
+use super::join::{EarlyMerge, FullCopy, JoinBlocker, Peer, Plan, Trust, plan};
 use super::roster::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::gossip::delta::PATIENCE;
@@ -50,7 +50,7 @@ pub(crate) struct Resync {
     /// The copy that is arriving, and the round that brings it.
     copy: Option<(RoundId, FullCopy)>,
     /// When the source was chosen or last sent a chunk.
-    source_last_seen: Time,
+    source_active_at: Time,
     /// The earliest time at which a copy may be requested.
     next_request_at: Time,
     /// When the last resync began, the last join was requested, and the last new incarnation began. See
@@ -64,7 +64,7 @@ pub(crate) struct Resync {
     /// B learned them, and this node then crashed. The crash would undo the join, and make the orphans ordinary cells
     /// again. The next join would find that B has seen their dots and lacks the cells, and would remove them as
     /// deleted.
-    awaited_sync_token: Option<u64>,
+    awaited_durable_token: Option<u64>,
 }
 
 /// The reason for a resync, and its progress.
@@ -80,7 +80,7 @@ pub(crate) struct ResyncState {
     /// Whether the replica started from the journal of an interrupted resync.
     pub(crate) is_resumed: bool,
     /// The preferred source: the peer that revealed the need to resync.
-    preferred: Option<NodeId>,
+    preferred_source: Option<NodeId>,
     /// When the resync began, or last gave up a source.
     sourceless_since: Time,
 }
@@ -111,7 +111,7 @@ impl Resync {
             || peers.ids().any(|peer| peers.live(peer).is_some_and(|it| !it.awaits_full_copy));
         self.running.is_some_and(|running| {
             running.is_partial
-                || gossip.source().is_some()
+                || gossip.full_copy_source().is_some()
                 || now.since(running.sourceless_since) < PATIENCE && has_possible_source()
         })
     }
@@ -122,7 +122,7 @@ impl Resync {
     }
 
     /// Whether a new incarnation may begin now. If so, starts the pause before the next one.
-    pub(crate) fn may_renew_origin(&mut self, now: Time) -> bool {
+    pub(crate) fn try_renew_origin(&mut self, now: Time) -> bool {
         let may_renew_origin = pass_rate_limit(&mut self.origin_renewed_at, now);
         // A new incarnation closes all links for gossip, which interrupts any join. Let that join start again without
         // waiting for its rate limit.
@@ -131,22 +131,30 @@ impl Resync {
     }
 
     /// Whether a join may begin now, outside a resync. If so, starts the pause before the next one.
-    pub(crate) fn may_request_join(&mut self, now: Time) -> bool {
+    pub(crate) fn try_request_join(&mut self, now: Time) -> bool {
         pass_rate_limit(&mut self.join_requested_at, now)
     }
 
     /// Begins a resync, unless one is in progress or began within `RATE_LIMIT_PAUSE`. Returns whether it did. That
     /// pause does not apply to a replica that was left out of a mode switch.
-    pub(crate) fn begin(&mut self, now: Time, why: Distrust, preferred: Option<NodeId>) -> bool {
+    pub(crate) fn begin(
+        &mut self,
+        now: Time,
+        reason: Distrust,
+        preferred_source: Option<NodeId>,
+    ) -> bool {
         let begins = self.running.is_none()
-            && (why == Distrust::LeftOut || pass_rate_limit(&mut self.resync_began_at, now));
+            && (reason == Distrust::LeftOut || pass_rate_limit(&mut self.resync_began_at, now));
         if begins {
-            self.running =
-                Some(ResyncState { preferred, sourceless_since: now, ..ResyncState::default() });
+            self.running = Some(ResyncState {
+                preferred_source,
+                sourceless_since: now,
+                ..ResyncState::default()
+            });
         }
         if let Some(running) = &mut self.running {
             // A replica whose cells differ from those of most voters is damaged.
-            running.is_damaged |= why == Distrust::Differs;
+            running.is_damaged |= reason == Distrust::Differs;
         }
         begins
     }
@@ -157,8 +165,8 @@ impl Resync {
 
     /// Makes a peer the source.
     pub(crate) fn choose_source(&mut self, gossip: &mut Gossip, now: Time, source: NodeId) {
-        gossip.set_source(Some(source));
-        (self.copy, self.source_last_seen) = (None, now);
+        gossip.set_full_copy_source(Some(source));
+        (self.copy, self.source_active_at) = (None, now);
     }
 
     /// Requests the source's copy, unless one is already arriving. During a resync, first gives up a source that is
@@ -170,7 +178,7 @@ impl Resync {
         now: Time,
         output: &mut Output,
     ) {
-        self.copy.take_if(|(round, _)| !gossip.is_receiving(*round));
+        self.copy.take_if(|(round, _)| !gossip.is_receiving_round(*round));
         if self.copy.is_some()
             || now < self.next_request_at
             || state.transfers().is_receiving(&[Kind::Delta], now)
@@ -182,10 +190,13 @@ impl Resync {
             |gossip: &Gossip, peer| gossip.peers().live(peer).is_some_and(|it| it.accepts_writes);
         if let Some(running) = &mut self.running {
             let is_silent =
-                now.since(self.source_last_seen) >= PATIENCE + gossip.exchange_slack(now);
-            if gossip.source().is_some_and(|source| is_silent || !can_supply(gossip, source)) {
-                gossip.set_source(None);
-                (running.preferred, running.sourceless_since) = (None, now);
+                now.since(self.source_active_at) >= PATIENCE + gossip.exchange_slack(now);
+            if gossip
+                .full_copy_source()
+                .is_some_and(|source| is_silent || !can_supply(gossip, source))
+            {
+                gossip.set_full_copy_source(None);
+                (running.preferred_source, running.sourceless_since) = (None, now);
                 // `Refilling` reports that the resync continues with another peer.
                 output.events.push(Event::Refilling);
             }
@@ -195,18 +206,18 @@ impl Resync {
                 now.since(running.sourceless_since) < PATIENCE
                     && gossip.peers().live(*peer).is_some_and(|it| !it.awaits_full_copy)
             };
-            let preferred = running.preferred.filter(is_worth_waiting_for);
+            let preferred = running.preferred_source.filter(is_worth_waiting_for);
             let sources = gossip.peers().ids().filter(|peer| {
                 can_supply(gossip, *peer) && preferred.is_none_or(|preferred| preferred == *peer)
             });
             let sources: Vec<_> = sources.collect();
-            if gossip.source().is_none()
+            if gossip.full_copy_source().is_none()
                 && let Some(source) = state.rng().choice(sources)
             {
                 self.choose_source(gossip, now, source);
             }
         }
-        if let Some(source) = gossip.source().filter(|it| can_supply(gossip, *it)) {
+        if let Some(source) = gossip.full_copy_source().filter(|it| can_supply(gossip, *it)) {
             gossip.request_all(state, source, output);
         }
     }
@@ -220,19 +231,19 @@ impl Resync {
         round: RoundId,
         output: &mut Output,
     ) -> Option<&mut FullCopy> {
-        self.copy.take_if(|(other, _)| !gossip.is_receiving(*other));
-        self.source_last_seen = state.now();
+        self.copy.take_if(|(other, _)| !gossip.is_receiving_round(*other));
+        self.source_active_at = state.now();
         if self.copy.is_none() {
             // A copy is normally buffered until the join. A resyncing replica without data instead merges the cells as
-            // they arrive (`Streamed`). Its store is then partial, so it reports that it is catching up until the copy
+            // they arrive (`EarlyMerge`). Its store is then partial, so it reports that it is catching up until the copy
             // is complete.
-            let streamed = match self.running {
-                Some(_) if !state.store().has_data() => Streamed::All,
-                Some(running) if running.is_partial => Streamed::NewKeys,
-                _ => Streamed::Nothing,
+            let early_merge = match self.running {
+                Some(_) if !state.store().has_data() => EarlyMerge::All,
+                Some(running) if running.is_partial => EarlyMerge::NewKeys,
+                _ => EarlyMerge::Nothing,
             };
-            self.copy = Some((round, FullCopy::new(streamed)));
-            let running = self.running.as_mut().filter(|_| streamed == Streamed::All);
+            self.copy = Some((round, FullCopy::new(early_merge)));
+            let running = self.running.as_mut().filter(|_| early_merge == EarlyMerge::All);
             if let Some(running) = running.filter(|running| !running.is_partial) {
                 running.is_partial = true;
                 // Journal that the store is partial, so that a restart resumes the resync.
@@ -249,12 +260,12 @@ impl Resync {
 
     /// Plans a join with the copy of `peer`. If the copy is unusable, returns `None`, and postpones the join or gives
     /// up this source. Without a `peer`, plans to end the resync with the local data. The caller passes the ledger as
-    /// `left_out` if a switch to strong mode went ahead without this replica, and otherwise `None`.
+    /// `left_out_ledger` if a switch to strong mode went ahead without this replica, and otherwise `None`.
     pub(crate) fn plan(
         &mut self,
         state: &mut Replicated,
         gossip: &mut Gossip,
-        left_out: Option<&Ledger>,
+        left_out_ledger: Option<&Ledger>,
         peer: Option<Peer<'_>>,
     ) -> Option<Plan> {
         let (running, now) = (self.running, state.now());
@@ -262,10 +273,10 @@ impl Resync {
         let trust = Trust {
             is_damaged,
             never_had_peer: running.is_some_and(|it| it.never_had_peer),
-            left_out,
+            left_out_ledger,
         };
         let Some(peer) = peer else {
-            let is_sound = !is_damaged && left_out.is_none();
+            let is_sound = !is_damaged && left_out_ledger.is_none();
             return running.and_then(|_| {
                 if is_sound { Some(Plan::unchanged(state)) } else { plan(state, trust, None).ok() }
             });
@@ -278,7 +289,7 @@ impl Resync {
         //
         // A join adopts the peer's fold, so any other replica needs a peer whose fold is not earlier than its own. A
         // replica that is damaged or has never had a peer accepts any fold.
-        let is_peer_behind = match left_out {
+        let is_peer_behind = match left_out_ledger {
             Some(ledger) => ledger
                 .opened
                 .as_ref()
@@ -289,23 +300,29 @@ impl Resync {
                     && peer.vector.fold_order() < state.vector().fold_order()
             }
         };
-        let planned = match (is_peer_behind, left_out) {
+        let planned = match (is_peer_behind, left_out_ledger) {
             (false, _) => plan(state, trust, Some(peer)),
             // This replica is ahead of its source, so the resync ends with the local data.
             (true, None) if running.is_some() => Ok(Plan::unchanged(state)),
-            (true, _) => Err(JoinBlocker::Incomplete),
+            (true, _) => Err(JoinBlocker::IncompleteCopy),
         };
         match planned {
             Ok(plan) => return Some(plan),
-            Err(JoinBlocker::Incomplete) if running.is_none() => gossip.set_source(None),
-            Err(JoinBlocker::Incomplete) => _ = self.postpone(gossip, now, state.config().interval),
-            Err(JoinBlocker::Level) if self.postpone(gossip, now, UPGRADE_RETRY_PAUSE) => {
+            Err(JoinBlocker::IncompleteCopy) if running.is_none() => {
+                gossip.set_full_copy_source(None)
+            }
+            Err(JoinBlocker::IncompleteCopy) => {
+                _ = self.postpone(gossip, now, state.config().interval)
+            }
+            Err(JoinBlocker::WireLevelTooLow)
+                if self.postpone(gossip, now, UPGRADE_RETRY_PAUSE) =>
+            {
                 state.notify(Notice::Warning(format!(
                     "this node has writes that the cluster can take only at wire level {LEVEL_23}. It serves its own \
                      data, and rejoins once every member runs 0.4.0 or later without --wire-level"
                 )));
             }
-            Err(JoinBlocker::Level) => {}
+            Err(JoinBlocker::WireLevelTooLow) => {}
         }
         None
     }
@@ -314,25 +331,25 @@ impl Resync {
     /// whether this is the first postponement since the last join or start.
     fn postpone(&mut self, gossip: &mut Gossip, now: Time, pause: Duration) -> bool {
         if let Some(running) = &mut self.running {
-            running.preferred = None;
-            gossip.set_source(None);
+            running.preferred_source = None;
+            gossip.set_full_copy_source(None);
         }
         std::mem::replace(&mut self.next_request_at, now + pause) == Time::START
     }
 
-    /// Delays all handshakes until the journal is durable up to `token`; see `awaited_sync_token`.
-    pub(crate) fn await_sync(&mut self, token: u64) {
-        self.awaited_sync_token = Some(token);
+    /// Delays all handshakes until the journal is durable up to `token`; see `awaited_durable_token`.
+    pub(crate) fn await_durable(&mut self, token: u64) {
+        self.awaited_durable_token = Some(token);
     }
 
     /// Whether handshakes wait for the disk.
-    pub(crate) fn is_awaiting_sync(&self) -> bool {
-        self.awaited_sync_token.is_some()
+    pub(crate) fn is_awaiting_durable(&self) -> bool {
+        self.awaited_durable_token.is_some()
     }
 
     /// Records that the journal is durable up to `token`. Returns whether this releases the waiting handshakes.
     pub(crate) fn on_durable(&mut self, token: u64) -> bool {
-        self.awaited_sync_token.take_if(|awaited| *awaited <= token).is_some()
+        self.awaited_durable_token.take_if(|awaited| *awaited <= token).is_some()
     }
 
     /// Ends the fetch and the resync, after a join.
@@ -349,7 +366,7 @@ impl Resync {
         roster: &Roster,
     ) -> Option<Time> {
         let running = self.running.filter(|_| gossip.peers().is_empty())?;
-        let mut members = roster.actives();
+        let mut members = roster.active_members();
         members
             .all(|(node, _)| node == state.config().node)
             .then(|| running.sourceless_since + LONELY_MAX)

@@ -26,7 +26,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::protocol::model::cell::{CellWrite, Content, KeptCell, Key};
+use crate::protocol::model::cell::{CellWrite, Content, Key, StoredCell};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::WallTime;
@@ -37,14 +37,14 @@ use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record, RecordError};
 
 /// The most bytes of a key's cells that one write restores, unless a single cell is larger.
-const WRITE_BYTES: usize = 256 * 1024;
+const WRITE_BYTES_MAX: usize = 256 * 1024;
 
 /// The maximum number of cells of a key that one write restores.
 const WRITE_CELLS_MAX: usize = 1_024;
 
 /// A cell of a backup.
 #[derive(Clone, PartialEq, Debug)]
-pub struct BackedUp(pub(crate) KeptCell);
+pub struct BackedUp(pub(crate) StoredCell);
 
 /// The number of a backup's cells that were restored, and that were skipped for each reason.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
@@ -147,7 +147,10 @@ pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
         match record? {
             Record::Cells(run) => cells.extend(run.into_iter().map(BackedUp)),
             // These describe the backed-up node's replication state, which is not restored.
-            Record::Held(_) | Record::Counter(_) | Record::Horizon(_) | Record::Damaged => {}
+            Record::VectorDots(_)
+            | Record::LamportCounter(_)
+            | Record::Horizon(_)
+            | Record::Damaged => {}
             _ => return Err(RecordError::Impossible),
         }
     }
@@ -162,22 +165,22 @@ pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
 /// How far a backup's history reaches, gathered from its pieces. A cluster that is created from the backup continues
 /// from there.
 #[derive(Debug, Default)]
-pub(crate) struct Extent {
+pub(crate) struct BackupHistory {
     /// The version vector of the backed-up node.
-    pub(crate) held: VersionVector,
+    pub(crate) vector: VersionVector,
     /// The latest epoch of a cell.
     pub(crate) epoch: Epoch,
 }
 
-impl Extent {
+impl BackupHistory {
     /// Adds a piece of the backup and its [`cells`].
     pub(crate) fn add(&mut self, records: &[u8], cells: &[BackedUp]) {
         self.epoch = cells.iter().map(|it| it.0.stamp.epoch).fold(self.epoch, Epoch::max);
         // The vector is in a piece without cells, so only such pieces need to be decoded a second time.
         if cells.is_empty() {
             for record in record::read(records, &mut None) {
-                if let Ok(Record::Held(held)) = record {
-                    self.held.merge(&held);
+                if let Ok(Record::VectorDots(vector)) = record {
+                    self.vector.merge(&vector);
                 }
             }
         }
@@ -186,7 +189,7 @@ impl Extent {
 
 /// Appends cells to a backup's records.
 pub fn record(cells: Vec<BackedUp>, append: &mut Append) {
-    append.cells(cells.into_iter().map(|BackedUp(kept)| kept).collect());
+    append.cells(cells.into_iter().map(|BackedUp(stored)| stored).collect());
 }
 
 /// Selects which of one key's backed-up `cells` to restore, by the rules at the top of this file, and adds the skipped
@@ -194,51 +197,58 @@ pub fn record(cells: Vec<BackedUp>, append: &mut Append) {
 ///
 /// Returns two lists: the cells that must be written first if the key has expired here (see `reset_cells`), and the
 /// selected cells.
-pub(crate) fn missing(
+pub(crate) fn select_missing(
     state: &Replicated,
     wall: WallTime,
     cells: Vec<BackedUp>,
     counts: &mut Restored,
-) -> (Vec<CellWrite>, Vec<KeptCell>) {
-    let is_known =
-        |kept: &KeptCell| state.vector().contains(Dot { origin: kept.stamp.origin, seq: kept.seq });
+) -> (Vec<CellWrite>, Vec<StoredCell>) {
+    let is_known = |stored: &StoredCell| {
+        state.vector().contains(Dot { origin: stored.stamp.origin, seq: stored.seq })
+    };
     // A counter is the sum of one count per origin, and a fold merges old counts into one cell that no longer says
     // whose increments it includes. Two kinds of cell could therefore count an increment twice: a count that a fold
     // here may have merged already, and a merged count of the backup if the key has a value here.
     let may_count_twice = |cell: &CellWrite| {
         state.may_have_counted(cell)
-            || role::is_merged(cell) && state.store().reader().has_stored_value(&cell.key)
+            || role::is_merged_count_cell(cell)
+                && state.store().reader().has_stored_value(&cell.key)
     };
     let live: Vec<_> = cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0).collect();
     // `all` is true for an empty list, so `live[0]` is reached only if it exists.
-    let is_other_key = !live.iter().all(|kept| is_known(kept))
+    let is_other_key = !live.iter().all(|stored| is_known(stored))
         && state.store().reader().contains(&live[0].cell.key, wall)
         && !is_same_key(state, wall, &live);
     let mut missing = Vec::new();
-    for BackedUp(kept) in cells {
+    for BackedUp(stored) in cells {
         // A restore brings back neither the cluster's own data, such as the roster, nor the keys of `compare --attach`.
-        if kept.cell.key.is_internal() {
+        if stored.cell.key.is_internal() {
             continue;
         }
-        if kept.cell.content == Content::Tombstone {
+        if stored.cell.content == Content::Tombstone {
             counts.deleted += 1;
-        } else if is_known(&kept) {
+        } else if is_known(&stored) {
             counts.known += 1;
         } else if is_other_key
-            || may_count_twice(&kept.cell)
-            || state.store().outranks(state.comparable(kept.stamp), kept.seq, &kept.cell)
+            || may_count_twice(&stored.cell)
+            || state.store().is_outranked(
+                state.comparable_stamp(stored.stamp),
+                stored.seq,
+                &stored.cell,
+            )
         {
             counts.older += 1;
         } else {
-            missing.push(kept);
+            missing.push(stored);
         }
     }
     // If the key has expired here, its old cells must be deleted first. That is unnecessary if the selected cells
     // include one that supersedes all older ones, such as a string's value. The cells are sorted by stamp, so that one
     // is written first.
-    let has_whole_key_write = missing.iter().any(|kept| role::covers_older_cells(&kept.cell.field));
+    let has_whole_key_write =
+        missing.iter().any(|stored| role::supersedes_older_cells(&stored.cell.field));
     let deadline = role::deadline_field();
-    let backup_has_ttl = missing.iter().any(|kept| kept.cell.field == deadline);
+    let backup_has_ttl = missing.iter().any(|stored| stored.cell.field == deadline);
     let reset = match missing.first() {
         Some(first) if !has_whole_key_write => {
             reset_cells(state, wall, &first.cell.key, backup_has_ttl)
@@ -249,7 +259,7 @@ pub(crate) fn missing(
         // A write to the whole key supersedes every count whose *start stamp*, at which its origin began counting, is
         // lower. That write now gets a new stamp, and would supersede the restored counts. So drop their start stamps,
         // which makes them start at the write that restores them.
-        missing.iter_mut().for_each(|kept| role::restart_count(&mut kept.cell));
+        missing.iter_mut().for_each(|stored| role::restart_count(&mut stored.cell));
     }
     (reset, missing)
 }
@@ -265,11 +275,11 @@ fn reset_cells(
     key: &Key,
     backup_has_ttl: bool,
 ) -> Vec<CellWrite> {
-    let Some(expired_at) = state.store().expired_at(key, wall) else { return Vec::new() };
+    let Some(expired_at) = state.store().passed_deadline(key, wall) else { return Vec::new() };
     let mut cells = vec![state.cell_write(key, Content::Tombstone, wall)];
     if !backup_has_ttl {
         let field = role::deadline_field();
-        let (key, seen) = state.store().prepare(key, &field, state.config().origin);
+        let (key, seen) = state.store().prepare_write(key, &field, state.config().origin);
         let content = Content::from(&role::deadline_value(expired_at)[..]);
         cells.push(CellWrite { key, field, content, seen });
     }
@@ -281,45 +291,46 @@ fn reset_cells(
 ///
 /// Both keys must have the same type, and the backup's must not have expired. Also, either the backup's cells were
 /// written in this cluster, or the existing key is the result of an interrupted restore.
-fn is_same_key(state: &Replicated, wall: WallTime, live: &[&KeptCell]) -> bool {
+fn is_same_key(state: &Replicated, wall: WallTime, live: &[&StoredCell]) -> bool {
     let key = &live[0].cell.key;
     // A large key is restored in several writes, and an earlier restore may have stopped between them. The key then has
     // at least as many cells here as the first write restores, and each of them equals the backup's.
     let continues_restore = || {
-        let first_write_cells = count_fitting(live.iter().copied());
-        let theirs: BTreeMap<_, _> =
-            live.iter().map(|kept| (&kept.cell.field, &kept.cell.content)).collect();
-        let ours = state.store().live_dots(key);
+        let first_write_cell_count = count_fitting(live.iter().copied());
+        let backup_contents: BTreeMap<_, _> =
+            live.iter().map(|stored| (&stored.cell.field, &stored.cell.content)).collect();
+        let local_dots = state.store().live_dots(key);
         let matches_backup =
-            |(_, cell): (_, CellWrite)| theirs.get(&cell.field) == Some(&&cell.content);
-        first_write_cells < live.len()
-            && ours.len() >= first_write_cells
-            && ours.into_iter().filter_map(|it| state.store().cell(it)).all(matches_backup)
+            |(_, cell): (_, CellWrite)| backup_contents.get(&cell.field) == Some(&&cell.content);
+        first_write_cell_count < live.len()
+            && local_dots.len() >= first_write_cell_count
+            && local_dots.into_iter().filter_map(|it| state.store().cell(it)).all(matches_backup)
     };
-    // `comparable` changes the stamp of any origin that this cluster does not know.
-    let is_from_this_cluster = live.iter().all(|kept| state.comparable(kept.stamp) == kept.stamp);
+    // `comparable_stamp` changes the stamp of any origin that this cluster does not know.
+    let is_from_this_cluster =
+        live.iter().all(|stored| state.comparable_stamp(stored.stamp) == stored.stamp);
     if !is_from_this_cluster && !continues_restore() {
         return false;
     }
     // Find the type of the backup's key by merging its cells into a scratch store.
-    let mut theirs = Store::new(0);
-    for kept in live {
-        theirs.merge(kept.stamp, kept.seq, kept.cell.clone());
+    let mut scratch_store = Store::new(0);
+    for stored in live {
+        scratch_store.merge(stored.stamp, stored.seq, stored.cell.clone());
     }
-    theirs.reader().kind(key, wall) == state.store().reader().kind(key, wall)
+    scratch_store.reader().kind(key, wall) == state.store().reader().kind(key, wall)
 }
 
 /// Removes and returns the cells for the next write: as many as fit, and at least one.
-pub(crate) fn next_write(missing: &mut Vec<KeptCell>) -> Vec<KeptCell> {
+pub(crate) fn take_next_write(missing: &mut Vec<StoredCell>) -> Vec<StoredCell> {
     missing.drain(..count_fitting(missing.iter())).collect()
 }
 
 /// Returns how many of these cells fit into the next write.
-fn count_fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
+fn count_fitting<'a>(cells: impl Iterator<Item = &'a StoredCell>) -> usize {
     let mut bytes = 0;
-    let fits = |kept: &&KeptCell| {
-        bytes += kept.cell.bytes();
-        bytes <= WRITE_BYTES
+    let fits = |stored: &&StoredCell| {
+        bytes += stored.cell.bytes();
+        bytes <= WRITE_BYTES_MAX
     };
     cells.take(WRITE_CELLS_MAX).take_while(fits).count().max(1)
 }
@@ -338,7 +349,7 @@ pub(crate) fn skip_known(
     cells.retain(|backed_up| {
         let dot = Dot { origin: backed_up.0.stamp.origin, seq: backed_up.0.seq };
         let is_seen =
-            state.fold_holds(dot) || state.epoch().is_strong() && state.vector().contains(dot);
+            state.is_folded(dot) || state.epoch().is_strong() && state.vector().contains(dot);
         let is_known = !backed_up.is_deletion() && !backed_up.0.cell.key.is_internal() && is_seen;
         counts.known += u64::from(is_known);
         !is_known
@@ -370,7 +381,7 @@ mod tests {
     fn write_cell(shard: &mut Shard, (key, field, delete): Step) {
         let field = Field::new(&[field % 3][..usize::from(field % 3 > 0)]);
         let (key, seen) =
-            shard.state().store().prepare(&[key % 4], &field, shard.state().config().origin);
+            shard.state().store().prepare_write(&[key % 4], &field, shard.state().config().origin);
         let value = shard.lamport().0.to_le_bytes();
         let content = if delete { Content::Tombstone } else { Content::from(&value[..]) };
         let cell = CellWrite { key, field, content, seen };

@@ -64,7 +64,7 @@ const NAME_BYTES_MAX: usize = 256;
 pub(crate) const INCARNATION_MAX: u64 = 1 << 62;
 
 /// How many former origins a member's entry lists.
-const FORMER_MAX: usize = 8;
+const FORMER_ORIGINS_MAX: usize = 8;
 
 /// `Rank::collected` measures how much a replica has collected, by the number of dots in its horizon. A fold removes
 /// dots from the horizon, but must not lower the rank. So each fold adds 2 to this power, which outweighs any number of
@@ -73,7 +73,7 @@ const FOLD_RANK_SHIFT: u32 = 44;
 
 /// What is known here about a node's incarnations, from its handshakes and its entry.
 #[derive(Clone, Copy, Debug, Default)]
-struct Incarnation {
+struct LatestIncarnation {
     /// The incarnation number in the node's last handshake.
     incarnation: u64,
     /// The origin in that handshake, or `None` before the first.
@@ -93,7 +93,7 @@ pub(crate) struct Roster {
     levels: BTreeMap<NodeId, DeclaredLevels>,
     /// The highest wire level that any entry has declared to be in use.
     level_in_use: u8,
-    incarnations: BTreeMap<NodeId, Incarnation>,
+    incarnations: BTreeMap<NodeId, LatestIncarnation>,
     /// The members whose changed entries `next_action` has not processed yet, and the first node that did not fit into
     /// the roster.
     changed_entries: BTreeSet<NodeId>,
@@ -101,16 +101,16 @@ pub(crate) struct Roster {
     is_full: bool,
     /// The dot of this node's own entry.
     own_entry_dot: Option<Dot>,
-    handshakes_sent: u32,
+    sent_handshake_count: u32,
     /// Whether this node was asked to leave, and so must not rejoin by itself.
-    leaving: bool,
+    is_leaving: bool,
     /// Whether this node counts towards majorities, or is resting (see `majority`).
     rest: Rest,
     /// Whether the operator has set the number of voters at this node. This and the next two fields are part of this
     /// node's declaration.
     fixes_voters: bool,
     /// How many orphans this node has set aside.
-    orphans: Option<NonZeroUsize>,
+    orphan_count: Option<NonZeroUsize>,
     /// This node's earlier origins, beyond the few in `Member::former`. They serve only to show which member made a
     /// write (see `writers`).
     past_origins: Vec<Origin>,
@@ -131,7 +131,7 @@ impl Roster {
         let Some((member, declaration, levels)) = declaration::decode(value) else { return };
         let has_room = self.members.len() < MEMBERS_MAX || self.members.contains_key(&node);
         let is_within_limits =
-            member.name.len() <= NAME_BYTES_MAX && member.former.len() <= FORMER_MAX;
+            member.name.len() <= NAME_BYTES_MAX && member.former.len() <= FORMER_ORIGINS_MAX;
         if !is_within_limits || member.incarnation > INCARNATION_MAX {
             return;
         }
@@ -158,21 +158,21 @@ impl Roster {
     }
 
     /// Returns a member's origin, if the member is active.
-    pub(crate) fn active(&self, node: NodeId) -> Option<Origin> {
+    pub(crate) fn active_origin(&self, node: NodeId) -> Option<Origin> {
         let (_, member) = self.members.get(&node)?;
         (member.state == State::Active).then_some(member.origin)
     }
 
     /// Returns the active members with their origins.
-    pub(crate) fn actives(&self) -> impl Iterator<Item = (NodeId, Origin)> {
-        self.members.keys().filter_map(|node| Some((*node, self.active(*node)?)))
+    pub(crate) fn active_members(&self) -> impl Iterator<Item = (NodeId, Origin)> {
+        self.members.keys().filter_map(|node| Some((*node, self.active_origin(*node)?)))
     }
 
     /// Returns the retired members for which the cluster keeps a backlog, the longest absent first.
-    pub(crate) fn backlogged(&self) -> Vec<NodeId> {
+    pub(crate) fn backlogged_members(&self) -> Vec<NodeId> {
         let mut nodes: Vec<_> =
             self.members.keys().copied().filter(|it| self.has_backlog(*it)).collect();
-        nodes.sort_by_key(|node| (self.away_since(*node), self.stamp(*node)));
+        nodes.sort_by_key(|node| (self.absent_since(*node), self.entry_stamp(*node)));
         nodes
     }
 
@@ -183,7 +183,7 @@ impl Roster {
 
     /// Returns the members that tombstone collection, expiry and folding wait for, with their origins: the active
     /// members, and retired ones with a backlog.
-    pub(crate) fn awaited(&self) -> impl Iterator<Item = (NodeId, Origin)> {
+    pub(crate) fn awaited_members(&self) -> impl Iterator<Item = (NodeId, Origin)> {
         let members = self
             .members()
             .filter(|(node, it)| it.state == State::Active || self.has_backlog(*node));
@@ -191,7 +191,7 @@ impl Roster {
     }
 
     /// Whether `origin` is the present incarnation of a peer, according to the peer's last handshake.
-    pub(crate) fn is_incarnation(&self, peer: NodeId, origin: Origin) -> bool {
+    pub(crate) fn is_current_origin(&self, peer: NodeId, origin: Origin) -> bool {
         self.incarnations.get(&peer).is_some_and(|latest| latest.origin == Some(origin))
     }
 
@@ -222,7 +222,7 @@ impl Roster {
     }
 
     /// Whether `incarnation` is older than the peer's latest known incarnation.
-    pub(crate) fn is_older(&self, peer: NodeId, incarnation: u64) -> bool {
+    pub(crate) fn is_old_incarnation(&self, peer: NodeId, incarnation: u64) -> bool {
         self.incarnations.get(&peer).is_some_and(|latest| incarnation < latest.incarnation)
     }
 
@@ -237,13 +237,14 @@ impl Roster {
         for (stamp, dot, cell) in store.cells_of(ROSTER_KEY) {
             roster.apply_entry(&cell.field, stamp, &cell.content);
             let is_own = cell.field.as_bytes() == config.node.to_bytes();
-            if is_own && roster.active(config.node) == Some(config.origin) {
+            if is_own && roster.active_origin(config.node) == Some(config.origin) {
                 roster.own_entry_dot = Some(dot);
             }
         }
         if let Some(declaration) = roster.declarations.get(&config.node) {
             roster.rest = if declaration.is_resting { Rest::Returned } else { Rest::Counts };
-            (roster.fixes_voters, roster.orphans) = (declaration.fixes_voters, declaration.orphans);
+            (roster.fixes_voters, roster.orphan_count) =
+                (declaration.fixes_voters, declaration.orphans);
             roster.past_origins.clone_from(&declaration.past_origins);
         }
         roster
@@ -254,13 +255,13 @@ impl Roster {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RosterAction {
     /// The roster has no room for the node with this id.
-    Unlisted(NodeId),
+    NoRoomFor(NodeId),
     /// The peer's entry shows that it is no longer active, or has another origin than in its last handshake. The two
     /// nodes must stop gossiping, and exchange handshakes again.
     RepeatHandshake(NodeId),
     /// This node's entry says that it was retired, or names another origin with the same or a later incarnation number.
     /// The node must begin a new incarnation, with a number above `after`.
-    Renew { after: u64 },
+    RenewIncarnation { after: u64 },
     /// This node must rewrite its entry, which names an earlier incarnation.
     Enroll,
 }
@@ -285,7 +286,7 @@ pub(crate) fn entry_cell(
     declaration: Option<(&Declaration, DeclaredLevels)>,
 ) -> CellWrite {
     let field = Field::new(&node.to_bytes());
-    let (key, seen) = state.store().prepare(ROSTER_KEY, &field, state.config().origin);
+    let (key, seen) = state.store().prepare_write(ROSTER_KEY, &field, state.config().origin);
     CellWrite {
         key,
         field,
@@ -305,7 +306,7 @@ impl Roster {
     }
 
     /// Returns the stamp of a member's entry.
-    pub(crate) fn stamp(&self, node: NodeId) -> Option<Stamp> {
+    pub(crate) fn entry_stamp(&self, node: NodeId) -> Option<Stamp> {
         self.members.get(&node).map(|(stamp, _)| *stamp)
     }
 
@@ -314,7 +315,7 @@ impl Roster {
     }
 
     /// Returns when the member first joined the cluster. Longer-standing members sort first; `None` means before 0.5.0.
-    pub(crate) fn since(&self, node: NodeId) -> Option<WallTime> {
+    pub(crate) fn member_since(&self, node: NodeId) -> Option<WallTime> {
         self.declaration(node)?.since
     }
 
@@ -335,16 +336,16 @@ impl Roster {
     }
 
     pub(crate) fn is_leaving(&self) -> bool {
-        self.leaving
+        self.is_leaving
     }
 
     pub(crate) fn leave(&mut self) {
-        self.leaving = true;
+        self.is_leaving = true;
     }
 
     /// Takes back a decision to leave. Returns whether there was one.
     pub(crate) fn cancel_leave(&mut self) -> bool {
-        std::mem::take(&mut self.leaving)
+        std::mem::take(&mut self.is_leaving)
     }
 
     /// Records that this node's entry was written as `dot`.
@@ -371,15 +372,15 @@ impl Roster {
         self.members.contains_key(&peer).then(|| *self.absent_since.entry(peer).or_insert(now))
     }
 
-    pub(crate) fn away_since(&self, node: NodeId) -> Option<Time> {
+    pub(crate) fn absent_since(&self, node: NodeId) -> Option<Time> {
         self.absent_since.get(&node).copied()
     }
 
     /// Returns the rank of this node's side of a network partition. If each side must join a full copy of the other's
     /// data when the partition heals, the side with the lower rank does so first.
     pub(crate) fn rank(&self, state: &Replicated) -> Rank {
-        let first = self.actives().map(|(node, _)| node).min();
-        let members = self.actives().count();
+        let first = self.active_members().map(|(node, _)| node).min();
+        let members = self.active_members().count();
         Rank {
             members: u32::try_from(members).unwrap_or(u32::MAX),
             first: Reverse(first.unwrap_or(state.config().node)),
@@ -401,7 +402,7 @@ impl Roster {
         let has_ended = member.origin != state.config().origin;
         let mut former: Vec<_> =
             member.former.iter().copied().chain(has_ended.then_some(previous)).collect();
-        former.drain(..former.len().saturating_sub(FORMER_MAX));
+        former.drain(..former.len().saturating_sub(FORMER_ORIGINS_MAX));
         former
     }
 
@@ -409,7 +410,7 @@ impl Roster {
     pub(crate) fn own_entry(&self, state: &Replicated) -> Member {
         let (config, former) = (state.config(), self.former_origins(state));
         Member {
-            state: if self.leaving { State::Left } else { State::Active },
+            state: if self.is_leaving { State::Left } else { State::Active },
             origin: config.origin,
             incarnation: config.incarnation,
             // A character takes up to 4 bytes.
@@ -427,7 +428,7 @@ impl Roster {
     ) -> Option<RosterAction> {
         while let Some(node) = self.changed_entries.pop_first() {
             let Some((_, member)) = self.members.get(&node) else {
-                return Some(RosterAction::Unlisted(node));
+                return Some(RosterAction::NoRoomFor(node));
             };
             let (member_state, origin, incarnation) =
                 (member.state, member.origin, member.incarnation);
@@ -444,7 +445,7 @@ impl Roster {
                     .live(node)
                     .is_some_and(|link| link.accepts_writes || link.sends_writes);
                 if is_link_open
-                    && (member_state != State::Active || !self.is_incarnation(node, origin))
+                    && (member_state != State::Active || !self.is_current_origin(node, origin))
                 {
                     return Some(RosterAction::RepeatHandshake(node));
                 }
@@ -456,10 +457,10 @@ impl Roster {
             match member_state {
                 State::Active | State::Left if is_current_origin => {}
                 State::Retired if is_current_origin => {
-                    return Some(RosterAction::Renew { after: 0 });
+                    return Some(RosterAction::RenewIncarnation { after: 0 });
                 }
                 _ if incarnation >= state.config().incarnation => {
-                    return Some(RosterAction::Renew { after: incarnation });
+                    return Some(RosterAction::RenewIncarnation { after: incarnation });
                 }
                 _ if !gossip.peers().is_empty() => return Some(RosterAction::Enroll),
                 // Without a peer, enrolling can wait until a link comes up.
@@ -471,12 +472,12 @@ impl Roster {
 
     /// Completes this node's declaration with the fields that the roster keeps. `load` reads them back from the entry
     /// after a restart.
-    pub(crate) fn declare(&self, declaration: Declaration) -> Declaration {
+    pub(crate) fn complete_declaration(&self, declaration: Declaration) -> Declaration {
         let is_resting = self.rest != Rest::Counts;
         Declaration {
             is_resting,
             fixes_voters: self.fixes_voters,
-            orphans: self.orphans,
+            orphans: self.orphan_count,
             past_origins: self.past_origins.clone(),
             ..declaration
         }
@@ -485,7 +486,7 @@ impl Roster {
     /// Records how many orphans this node has set aside. Returns whether the number has changed.
     pub(crate) fn set_orphan_count(&mut self, count: usize) -> bool {
         let count = NonZeroUsize::new(count);
-        std::mem::replace(&mut self.orphans, count) != count
+        std::mem::replace(&mut self.orphan_count, count) != count
     }
 
     /// Records that the operator has set the number of voters at this node.
@@ -501,9 +502,9 @@ impl Roster {
     /// Returns a message naming two active members that might get different results from a script at this wire level,
     /// if there are any. A member's *dialect* describes how its build runs scripts: from level 22 by a fingerprint of
     /// the results, and before that by the platform.
-    pub(crate) fn script_conflict(&self, level: u8) -> Option<String> {
+    pub(crate) fn script_dialect_conflict(&self, level: u8) -> Option<String> {
         let dialect = |(node, _)| Some((node, self.declaration(node)?.dialect.as_ref()?));
-        let mut dialects = self.actives().filter_map(dialect);
+        let mut dialects = self.active_members().filter_map(dialect);
         let (first_node, first) = dialects.next()?;
         let (other, remedy) = match level {
             LEVEL_22.. => (
@@ -537,7 +538,7 @@ impl Roster {
 
     /// Returns advice for the operator about members that are down, if there are any.
     pub(crate) fn absence_advice(&self, state: &Replicated, gossip: &Gossip) -> Option<String> {
-        let members = self.actives().map(|(node, _)| node);
+        let members = self.active_members().map(|(node, _)| node);
         let mut absent = members
             .filter(|node| *node != state.config().node && gossip.peers().live(*node).is_none());
         let node = absent.next()?;
@@ -556,9 +557,10 @@ impl Roster {
     /// Returns the latest time T for which this node or an active member has declared that keys expiring by T may be
     /// purged. Members publish such statements as *claims* (see `lifecycle::expiry`).
     pub(crate) fn purgeable_until(&self, state: &Replicated) -> WallTime {
-        let is_active = |node| node == state.config().node || self.active(node).is_some();
-        let claims = state.store().claims().into_iter().filter(|(node, ..)| is_active(*node));
-        claims.map(|(.., claim)| claim.purgeable.until).max().unwrap_or_default()
+        let is_active = |node| node == state.config().node || self.active_origin(node).is_some();
+        let all_watermarks =
+            state.store().member_watermarks().into_iter().filter(|(node, ..)| is_active(*node));
+        all_watermarks.map(|(.., watermarks)| watermarks.purgeable.until).max().unwrap_or_default()
     }
 }
 
@@ -590,8 +592,8 @@ mod tests {
         let (node, later) = (NodeId(1), Time::START + Duration::from_secs(9));
         let mut receive_entry = |state, now| {
             shard.roster_mut().absent_since.entry(node).or_insert(Time::START);
-            shard.enroll(now, node, member(state, 1), false, &mut Output::default());
-            shard.settle_roster(now, &mut Output::default());
+            shard.write_roster_entry(now, node, member(state, 1), false, &mut Output::default());
+            shard.handle_roster_changes(now, &mut Output::default());
             shard.away_since(node)
         };
         assert_eq!(receive_entry(State::Retired, later), Some(Time::START));
@@ -607,8 +609,8 @@ mod tests {
             assert_eq!(shard.is_roster_full(), node > MEMBERS_MAX as u64 + 1);
             let member = member(State::Active, node);
             let mut output = Output::default();
-            shard.enroll(Time::START, NodeId(node.into()), member, false, &mut output);
-            shard.settle_roster(Time::START, &mut output);
+            shard.write_roster_entry(Time::START, NodeId(node.into()), member, false, &mut output);
+            shard.handle_roster_changes(Time::START, &mut output);
             unlisted.extend(output.events.into_iter().filter_map(|event| match event {
                 Event::Unlisted { node } => Some(node),
                 _ => None,

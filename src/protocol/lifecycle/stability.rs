@@ -30,7 +30,7 @@
 //!
 //! So before A collects tombstones, it sends its report to all linked peers. B counts no conflict if it has a report
 //! from A with the delete but without the write, because A then had the delete first. Nor does it if the delete is in
-//! B's own horizon (`had_collected`).
+//! B's own horizon (`writer_had_seen`).
 //!
 //! A's report can arrive after its write, if pushes are dropped or the write takes another route. The only effect is
 //! that B reports one false conflict.
@@ -63,7 +63,7 @@ use crate::protocol::wire::message::Message;
 mod pressure;
 
 /// The most tombstones that one wake-up collects, called a *slice*: about a millisecond of work.
-const SLICE_MAX: usize = 1_024;
+const SLICE_TOMBSTONES_MAX: usize = 1_024;
 
 /// The time between the starts of two slices. It must be well above a slice's duration, or clients starve.
 const SLICE_PERIOD: Duration = Duration::from_millis(4);
@@ -100,7 +100,7 @@ pub struct CollectionStatus {
 #[derive(Debug, Default)]
 pub(crate) struct Collection {
     /// When the next slice of tombstones is due to be collected.
-    next_step: Option<Time>,
+    next_slice_at: Option<Time>,
     /// The scan of the tombstones that is in progress.
     cursor: Option<ScanCursor>,
     /// The absent members that were retired early to free memory (`pressure`), and have not linked since. They are not
@@ -180,15 +180,17 @@ impl Collection {
         if !state.config().roster {
             return status;
         }
-        for (node, origin) in roster.actives().filter(|(node, _)| *node != state.config().node) {
+        for (node, origin) in
+            roster.active_members().filter(|(node, _)| *node != state.config().node)
+        {
             let has_all = self
-                .reported(state, node, origin)
+                .reported_vector(state, node, origin)
                 .is_some_and(|reported| reported == state.vector());
             let is_down = gossip.peers().live(node).is_none();
             // An expired key is purged only once every member has published that its deadline has passed (`expiry`). A
             // live member does so within seconds, so only a member that is down blocks the purge.
             if (tombstones > 0 && !has_all) || (has_expired_keys && is_down) {
-                let since = roster.away_since(node);
+                let since = roster.absent_since(node);
                 let reason = if is_down { Reason::Down } else { Reason::Behind };
                 status.blocked_by.push((node, since, reason));
             }
@@ -198,7 +200,12 @@ impl Collection {
 
     /// Returns the vector that a member has reported, if it did so under `origin`.
     #[cfg_attr(not(test), expect(unused_variables, reason = "only tests break the rule"))]
-    fn reported(&self, state: &Replicated, node: NodeId, origin: Origin) -> Option<&VersionVector> {
+    fn reported_vector(
+        &self,
+        state: &Replicated,
+        node: NodeId,
+        origin: Origin,
+    ) -> Option<&VersionVector> {
         let reported = self.reported_vectors.get(&node)?;
         let is_current = reported.origin == origin;
         #[cfg(test)]
@@ -223,8 +230,9 @@ impl Collection {
         }
         // Only durable dots may be reported, so ask for a sync of the others.
         state.request_durability(output);
-        let Some(origin) = roster.active(peer) else { return };
-        let peer_hash = self.reported(state, peer, origin).map(DigestHash::of).unwrap_or_default();
+        let Some(origin) = roster.active_origin(peer) else { return };
+        let peer_hash =
+            self.reported_vector(state, peer, origin).map(DigestHash::of).unwrap_or_default();
         let wants = (peer_hash != DigestHash::of(state.vector())).then_some(peer_hash);
         self.send_report(state, gossip, peer, None, wants, output);
     }
@@ -247,8 +255,9 @@ impl Collection {
         else {
             return;
         };
-        let known = known_hash.or(link.reported);
-        let vector = (known != Some(hash)).then(|| Digest(state.durable_vector().to_send()));
+        let peer_knows_hash = known_hash.or(link.reported_hash);
+        let vector =
+            (peer_knows_hash != Some(hash)).then(|| Digest(state.durable_vector().to_send()));
         if vector.is_none() && wants.is_none() {
             return;
         }
@@ -284,26 +293,27 @@ impl Collection {
 
     /// Returns when the next slice is due.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.next_step
+        self.next_slice_at
     }
 
     /// Schedules the next slice, as long as there are tombstones.
     pub(crate) fn schedule(&mut self, state: &Replicated, now: Time) {
         if state.store().tombstones() == 0 {
-            self.next_step = None;
+            self.next_slice_at = None;
         } else {
             let latest = now + Self::interval(state);
-            self.next_step = Some(self.next_step.map_or(latest, |next_step| next_step.min(latest)));
+            self.next_slice_at =
+                Some(self.next_slice_at.map_or(latest, |next_slice_at| next_slice_at.min(latest)));
         }
     }
 
     /// Whether the caller should collect a slice now. If one is due, this also schedules the next. A replica that is
     /// resyncing collects nothing.
-    pub(crate) fn begin_step(&mut self, state: &Replicated, now: Time) -> bool {
-        if self.next_step.is_none_or(|at| at > now) {
+    pub(crate) fn begin_slice(&mut self, state: &Replicated, now: Time) -> bool {
+        if self.next_slice_at.is_none_or(|at| at > now) {
             return false;
         }
-        self.next_step = Some(now + Self::interval(state));
+        self.next_slice_at = Some(now + Self::interval(state));
         state.may(Duty::Upkeep)
     }
 
@@ -340,10 +350,13 @@ impl Collection {
                 stable.origin(origin).map_or(&[][..], Intervals::ranges)
             }
         };
-        let collectable: Vec<Dot> =
-            state.store().tombstones_among(stable_ranges, from).take(SLICE_MAX).collect();
+        let collectable: Vec<Dot> = state
+            .store()
+            .tombstones_among(stable_ranges, from)
+            .take(SLICE_TOMBSTONES_MAX)
+            .collect();
         // More collectable tombstones can follow only if the slice is full.
-        let last_of_full_slice = collectable.get(SLICE_MAX - 1).copied();
+        let last_of_full_slice = collectable.get(SLICE_TOMBSTONES_MAX - 1).copied();
         if !collectable.is_empty() {
             if !std::mem::replace(&mut has_reported, true) {
                 // Report before collecting, so that peers do not mistake later writes for conflicts (see the module's
@@ -357,9 +370,9 @@ impl Collection {
             state.advance_horizon(&stable, output);
             let mut count = 0;
             for dot in collectable {
-                let Some(superseded) = state.store_mut().collect(dot) else { continue };
+                let Some(superseded) = state.store_mut().collect_tombstone(dot) else { continue };
                 count += 1;
-                state.hold_superseded(&superseded, output);
+                state.add_superseded_dots(&superseded, output);
             }
             state.counters_mut().tombstones_collected += count as u64;
             output.events.push(Event::Collected { count });
@@ -367,17 +380,17 @@ impl Collection {
         if let Some(last) = last_of_full_slice {
             let next = Dot { seq: last.seq.saturating_add(1), ..last };
             self.cursor = Some(ScanCursor { stable, from: next, has_reported });
-            self.next_step = Some(now + SLICE_PERIOD);
+            self.next_slice_at = Some(now + SLICE_PERIOD);
         }
     }
 
     /// Whether the writer of the cell with the dot `write` is known to have seen the tombstone `deletion`, which still
     /// exists here. If so, the two do not conflict. The write itself cannot say so if its writer had collected the
     /// tombstone; see the module's documentation.
-    pub(crate) fn had_collected(&self, state: &Replicated, write: Dot, deletion: Dot) -> bool {
+    pub(crate) fn writer_had_seen(&self, state: &Replicated, write: Dot, deletion: Dot) -> bool {
         // A dot enters the fold or the horizon only once it is stable, so every member had this tombstone before it
         // made any write that arrives now. This check also works after a fold or a restart, which discard the reports.
-        if state.fold_holds(deletion) || state.horizon().contains(deletion) {
+        if state.is_folded(deletion) || state.horizon().contains(deletion) {
             return true;
         }
         let mut reported_vectors =
@@ -397,11 +410,11 @@ impl Collection {
         if state.has_injected_bug(InjectedBug::CollectsEarly) {
             return Some(stable);
         }
-        for (node, origin) in roster.awaited() {
+        for (node, origin) in roster.awaited_members() {
             if node == state.config().node {
                 continue;
             }
-            let reported = self.reported(state, node, origin)?;
+            let reported = self.reported_vector(state, node, origin)?;
             let has_all_reported = state.vector().covers(reported);
             #[cfg(test)]
             let has_all_reported =

@@ -24,15 +24,15 @@ use crate::protocol::wire::declaration::Site;
 
 /// How long after its first link a node waits for links to the other members, before it goes on without them. A node
 /// with a data directory also waits this long for its first peer.
-const LINK_TIME: Duration = Duration::from_secs(3);
+const LINK_WAIT: Duration = Duration::from_secs(3);
 
 /// How long an in-memory node waits for its first peer, before it assumes that it is the first node of a new cluster.
 /// This exceeds a peer's longest pause between two attempts to connect.
-const REDIAL_TIME: Duration = Duration::from_secs(8);
+const FIRST_PEER_WAIT: Duration = Duration::from_secs(8);
 
 /// How long a node in eventual mode waits to become a voter. In that mode it can serve without being one, and it might
 /// wait forever if the other voters are lost.
-const VOTE_TIME: Duration = Duration::from_secs(30);
+const VOTE_WAIT: Duration = Duration::from_secs(30);
 
 /// How the operator started a node.
 #[derive(Clone, Copy, Debug)]
@@ -41,17 +41,17 @@ pub(crate) struct Launch {
     pub(crate) site: Site,
     /// When the process started. A new member dates its membership from then, and long-standing members are preferred
     /// as voters. `None` where that does not apply, as in a data shard.
-    pub(crate) started: Option<WallTime>,
+    pub(crate) started_at: Option<WallTime>,
     /// The explicit `--consistency`.
-    pub(crate) flag: Option<Mode>,
+    pub(crate) consistency_flag: Option<Mode>,
     /// How many members a new strong cluster waits for, if fewer than `Config::voters`.
-    pub(crate) initial_voters: Option<usize>,
+    pub(crate) initial_voter_count: Option<usize>,
     /// Whether this is a replica of a data shard in a partitioned cluster. The placement table then decides who the
     /// members are, so this node replaces none by itself.
-    pub(crate) is_placed: bool,
+    pub(crate) is_data_shard: bool,
     /// The interval at which the node checks for origins to fold; `None` if it starts no folds, and only applies those
     /// of other nodes.
-    pub(crate) folds: Option<Duration>,
+    pub(crate) fold_interval: Option<Duration>,
     /// `--backlog-size`.
     pub(crate) backlog_size: Option<usize>,
     /// Random bytes from the system, which seed the consensus library.
@@ -86,7 +86,7 @@ enum Stage {
         since: Time,
     },
     /// The node has the cluster's roster and data. It may still wait for its vote or for a mode switch.
-    Joined {
+    CaughtUp {
         since: Time,
     },
     Ready,
@@ -101,7 +101,7 @@ pub(crate) struct Startup {
     is_new: bool,
     /// The peers that were linked during start-up. A peer that runs at the same time as this node cannot be its former
     /// identity, so this node does not replace any of them.
-    met: BTreeSet<NodeId>,
+    met_peers: BTreeSet<NodeId>,
     /// The members that this node replaces. It retires them as soon as it is linked to a majority.
     members_to_retire: Vec<NodeId>,
 }
@@ -115,7 +115,7 @@ pub(crate) struct StartupView {
     /// Whether the links to all members and peers are open.
     pub(crate) has_all_links: bool,
     /// Whether the roster has several active members.
-    pub(crate) has_members: bool,
+    pub(crate) has_several_members: bool,
     pub(crate) has_data: bool,
     /// Whether the node has a data directory.
     pub(crate) is_durable: bool,
@@ -127,7 +127,7 @@ pub(crate) struct StartupView {
     /// Whether a mode switch is running or about to begin. Start-up waits for it.
     pub(crate) is_switch_due: bool,
     /// Whether the node's `--consistency strong` makes it wait for strong mode to begin, for example until enough
-    /// initial voters have started. That alone does not make it unready. But it stays in `Stage::Joined`, so its
+    /// initial voters have started. That alone does not make it unready. But it stays in `Stage::CaughtUp`, so its
     /// start-up continues once the others arrive.
     pub(crate) awaits_strong: bool,
 }
@@ -138,7 +138,7 @@ impl Startup {
             launch,
             stage: Stage::Alone { since: now },
             is_new,
-            met: BTreeSet::new(),
+            met_peers: BTreeSet::new(),
             members_to_retire: Vec::new(),
         }
     }
@@ -152,11 +152,11 @@ impl Startup {
     }
 
     pub(crate) fn has_met(&self, node: NodeId) -> bool {
-        self.met.contains(&node)
+        self.met_peers.contains(&node)
     }
 
-    pub(crate) fn has_joined(&self) -> bool {
-        matches!(self.stage, Stage::Joined { .. } | Stage::Ready)
+    pub(crate) fn has_caught_up(&self) -> bool {
+        matches!(self.stage, Stage::CaughtUp { .. } | Stage::Ready)
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -175,7 +175,7 @@ impl Startup {
     pub(crate) fn is_starting(&self, has_peer: bool) -> bool {
         match self.stage {
             Stage::Alone { .. } => has_peer,
-            Stage::Linking { .. } | Stage::Joined { .. } => true,
+            Stage::Linking { .. } | Stage::CaughtUp { .. } => true,
             Stage::Ready => !self.members_to_retire.is_empty(),
         }
     }
@@ -185,9 +185,9 @@ impl Startup {
     /// In strong mode, a node that has met all conditions still reports `NotVoting` until the next `advance` has moved
     /// it to `Stage::Ready`. Until then it may fall behind as a voter again, for example when the primary changes.
     /// Without this rule it could report ready, and then unready again.
-    pub(crate) fn unready(&self, now: Time, view: &StartupView) -> Option<Unready> {
+    pub(crate) fn unready_reason(&self, now: Time, view: &StartupView) -> Option<Unready> {
         let awaits_advance =
-            matches!(self.stage, Stage::Joined { .. }) && view.is_strong && !view.awaits_strong;
+            matches!(self.stage, Stage::CaughtUp { .. }) && view.is_strong && !view.awaits_strong;
         self.awaited_condition(now, view).or(awaits_advance.then_some(Unready::NotVoting))
     }
 
@@ -197,61 +197,63 @@ impl Startup {
             Stage::Ready => None,
             Stage::Alone { since } if !view.has_peer => {
                 let timeout = if !view.is_durable {
-                    REDIAL_TIME
-                } else if !view.has_members && view.has_data {
+                    FIRST_PEER_WAIT
+                } else if !view.has_several_members && view.has_data {
                     // The node has run alone before, so it expects no peer.
                     Duration::ZERO
                 } else {
-                    LINK_TIME
+                    LINK_WAIT
                 };
                 (now.since(since) < timeout).then_some(Unready::Alone)
             }
             _ if view.is_catching_up => Some(Unready::Behind),
             Stage::Alone { .. } | Stage::Linking { .. } => Some(Unready::Linking),
-            Stage::Joined { since }
-                if view.is_voting_pending && (view.is_strong || now.since(since) < VOTE_TIME) =>
+            Stage::CaughtUp { since }
+                if view.is_voting_pending && (view.is_strong || now.since(since) < VOTE_WAIT) =>
             {
                 Some(Unready::NotVoting)
             }
-            Stage::Joined { .. } => view.is_switch_due.then_some(Unready::Switching),
+            Stage::CaughtUp { .. } => view.is_switch_due.then_some(Unready::Switching),
         }
     }
 
     /// Moves on to the next stage if its conditions are met. `peers` are the linked peers. Returns whether this node
-    /// has just reached `Stage::Joined`.
+    /// has just reached `Stage::CaughtUp`.
     pub(crate) fn advance(
         &mut self,
         now: Time,
         peers: impl Iterator<Item = NodeId>,
         view: &StartupView,
     ) -> bool {
-        self.met.extend(peers);
-        self.members_to_retire.retain(|node| !self.met.contains(node));
-        let had_joined = self.has_joined();
+        self.met_peers.extend(peers);
+        self.members_to_retire.retain(|node| !self.met_peers.contains(node));
+        let had_caught_up = self.has_caught_up();
         if let Stage::Alone { .. } = self.stage {
             self.stage = Stage::Linking { since: now };
         }
         let has_linked = |since| {
             view.has_open_link
                 && !view.is_catching_up
-                && (view.has_all_links || now.since(since) >= LINK_TIME)
+                && (view.has_all_links || now.since(since) >= LINK_WAIT)
         };
         self.stage = match self.stage {
             // The node has lost its last peer. Normally it is then alone again, and turns ready after a timeout. But a
             // new node that has already learned of other members may have only part of their data. It stays in
             // `Linking`, and so unready, until a peer is back.
-            Stage::Linking { .. } if !(view.has_peer || self.is_new && view.has_members) => {
+            Stage::Linking { .. }
+                if !(view.has_peer || self.is_new && view.has_several_members) =>
+            {
                 Stage::Alone { since: now }
             }
-            Stage::Linking { since } if has_linked(since) => Stage::Joined { since: now },
-            Stage::Joined { .. }
+            Stage::Linking { since } if has_linked(since) => Stage::CaughtUp { since: now },
+            Stage::CaughtUp { .. }
                 if !view.awaits_strong && self.awaited_condition(now, view).is_none() =>
             {
                 Stage::Ready
             }
             stage => stage,
         };
-        self.has_joined() && !had_joined
+        self.has_caught_up() && !had_caught_up
     }
 }
 
@@ -265,11 +267,11 @@ mod tests {
             Time::START,
             Launch {
                 site,
-                started: None,
-                flag: None,
-                initial_voters: None,
-                is_placed: false,
-                folds: None,
+                started_at: None,
+                consistency_flag: None,
+                initial_voter_count: None,
+                is_data_shard: false,
+                fold_interval: None,
                 backlog_size: None,
                 entropy: [0; 32],
                 dialect: None,
@@ -284,7 +286,7 @@ mod tests {
         let mut view = StartupView { has_peer: true, is_strong: true, ..StartupView::default() };
         // Returns whether the node has just joined, and why it is not ready.
         let mut step = |view: &StartupView| {
-            (startup.advance(now, [NodeId(2)].into_iter(), view), startup.unready(now, view))
+            (startup.advance(now, [NodeId(2)].into_iter(), view), startup.unready_reason(now, view))
         };
         assert_eq!(step(&view), (false, Some(Unready::Linking)));
         (view.has_open_link, view.has_all_links, view.is_catching_up) = (true, true, true);
@@ -293,26 +295,26 @@ mod tests {
         assert_eq!(step(&view), (true, Some(Unready::NotVoting)));
         view.is_voting_pending = false;
         assert_eq!(
-            startup.unready(now, &view),
+            startup.unready_reason(now, &view),
             Some(Unready::NotVoting),
             "not before the next step"
         );
         assert!(!startup.advance(now, [NodeId(2)].into_iter(), &view));
         view.is_voting_pending = true;
-        assert_eq!(startup.unready(now, &view), None);
+        assert_eq!(startup.unready_reason(now, &view), None);
         assert!(startup.is_ready() && startup.has_met(NodeId(2)));
     }
 
     #[test]
     fn a_lone_node_waits_longer_without_a_disk() {
         let unready = |is_durable, waited| {
-            new_startup(false).unready(
+            new_startup(false).unready_reason(
                 Time::START + waited,
                 &StartupView { is_durable, ..StartupView::default() },
             )
         };
-        assert_eq!(unready(true, LINK_TIME), None);
-        assert_eq!(unready(false, LINK_TIME), Some(Unready::Alone));
-        assert_eq!(unready(false, REDIAL_TIME), None);
+        assert_eq!(unready(true, LINK_WAIT), None);
+        assert_eq!(unready(false, LINK_WAIT), Some(Unready::Alone));
+        assert_eq!(unready(false, FIRST_PEER_WAIT), None);
     }
 }

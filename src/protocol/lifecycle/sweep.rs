@@ -49,8 +49,9 @@ impl Sweep {
             return None;
         }
         self.next_check = Some(now + PAUSE);
-        // `unswept` lists the databases that are being flushed, each with its number of hidden keys.
-        let is_flush_done = store.unswept(wall).any(|(_, hidden_keys)| hidden_keys == 0);
+        // `counts_awaiting_sweep` lists the databases that are being flushed, each with its number of hidden keys.
+        let is_flush_done =
+            store.counts_awaiting_sweep(wall).any(|(_, hidden_keys)| hidden_keys == 0);
         let is_in_flight = |(proposed_at, key): &(Time, Option<Key>)| {
             now.since(*proposed_at) < RETRY_TIME
                 && key.as_ref().map_or(is_flush_done, |key| store.awaits_sweep(key, wall))
@@ -67,13 +68,13 @@ impl Sweep {
 
     /// Advances the cursor, and returns the hidden keys that it passes, up to the limits of a slice.
     fn scan_slice(&mut self, store: &Store, wall: WallTime) -> Vec<Key> {
-        if self.cursor >= store.slots() {
+        if self.cursor >= store.key_id_count() {
             self.cursor = 0;
         }
-        let end = store.slots().min(self.cursor + SLICE_SLOTS_MAX);
+        let end = store.key_id_count().min(self.cursor + SLICE_SLOTS_MAX);
         let (mut keys, mut cells, mut bytes) = (Vec::new(), 0, 0);
         while self.cursor < end && cells < SLICE_CELLS_MAX && bytes < SLICE_BYTES_MAX {
-            if let Some((key, count)) = store.unswept_in(self.cursor, wall) {
+            if let Some((key, count)) = store.key_awaiting_sweep(self.cursor, wall) {
                 (cells, bytes) = (cells + count, bytes + key.len());
                 keys.push(key);
             }

@@ -22,13 +22,13 @@ const GRACE: Duration = Duration::from_millis(100);
 const STRAIN_MAX: u32 = 7;
 /// The unit of time for strain. A late wake-up adds one point of strain, and one more for each whole unit by which it
 /// is late. Each unit of time without a late wake-up removes one point.
-const STRAIN_STEP: Duration = Duration::from_secs(1);
+const STRAIN_UNIT: Duration = Duration::from_secs(1);
 
 /// With more links than this, the clock runs slower while there are signs of overload. Every node pings every suspect,
 /// so in a large cluster the traffic from a few false suspicions causes further ones.
 const FULL_SPEED_LINKS_MAX: usize = 50;
 /// This many peers that are silent at once are a sign of overload, as is any strain.
-const SILENT_PEERS_MAX: usize = 4;
+const OVERLOAD_SILENT_PEERS: usize = 4;
 /// How many times slower the clock runs during overload.
 const SLOWDOWN: u32 = 8;
 /// How long the slowdown lasts after the last sign of overload, in real time.
@@ -44,15 +44,15 @@ pub(super) struct Clock {
     /// The local time at that moment.
     local: Time,
     /// The requested wake-up, in real time.
-    wake: Option<Time>,
+    wake_at: Option<Time>,
     /// No deadline is checked before this local time.
     grace_until: Time,
     /// Whether the detector has checked its deadlines since the last grace period began.
     has_checked: bool,
     strain: u32,
     /// The local time of the last late wake-up, or of the last time that `strain` was due to fall.
-    strain_changed: Time,
-    late_wakes: u64,
+    strain_changed_at: Time,
+    late_wake_count: u64,
 }
 
 impl Clock {
@@ -63,23 +63,23 @@ impl Clock {
     /// Advances to the real time `now`, and returns the local time.
     pub(super) fn advance(&mut self, now: Time) -> Time {
         let elapsed = now.since(self.real);
-        let intended_sleep = self.wake.map_or(elapsed, |wake| wake.since(self.real));
+        let intended_sleep = self.wake_at.map_or(elapsed, |wake| wake.since(self.real));
         let lateness = elapsed.saturating_sub(intended_sleep);
         self.local = self.local + elapsed.min(intended_sleep + LATENESS_MAX) / self.slowdown();
         self.real = self.real.max(now);
         if lateness > LATENESS_MAX {
-            self.late_wakes += 1;
-            let steps = lateness.as_millis() / STRAIN_STEP.as_millis() + 1;
-            let steps = u32::try_from(steps).unwrap_or(STRAIN_MAX);
-            self.strain = self.strain.saturating_add(steps).min(STRAIN_MAX);
-            self.strain_changed = self.local;
+            self.late_wake_count += 1;
+            let points = lateness.as_millis() / STRAIN_UNIT.as_millis() + 1;
+            let points = u32::try_from(points).unwrap_or(STRAIN_MAX);
+            self.strain = self.strain.saturating_add(points).min(STRAIN_MAX);
+            self.strain_changed_at = self.local;
             // Never grant two grace periods in a row, or a node that is always late would never check its deadlines.
             if std::mem::take(&mut self.has_checked) {
                 self.grace_until = self.local + GRACE;
             }
-        } else if self.local.since(self.strain_changed) >= STRAIN_STEP {
+        } else if self.local.since(self.strain_changed_at) >= STRAIN_UNIT {
             self.strain = self.strain.saturating_sub(1);
-            self.strain_changed = self.local;
+            self.strain_changed_at = self.local;
         }
         self.local
     }
@@ -90,8 +90,10 @@ impl Clock {
     }
 
     /// Checks for overload, given the numbers of linked peers and of silent peers that are being pinged.
-    pub(super) fn check_overload(&mut self, links: usize, silent: usize) {
-        if links > FULL_SPEED_LINKS_MAX && (self.strain > 0 || silent >= SILENT_PEERS_MAX) {
+    pub(super) fn check_overload(&mut self, link_count: usize, silent_count: usize) {
+        if link_count > FULL_SPEED_LINKS_MAX
+            && (self.strain > 0 || silent_count >= OVERLOAD_SILENT_PEERS)
+        {
             self.slow_until = self.real + SLOWDOWN_TIME;
         }
     }
@@ -106,9 +108,9 @@ impl Clock {
     /// Converts the deadline `due` from local time to real time, and records the result as the requested wake-up. A
     /// deadline within a grace period moves to its end.
     pub(super) fn schedule_wake(&mut self, due: Option<Time>) -> Option<Time> {
-        self.wake = due
+        self.wake_at = due
             .map(|due| self.real + due.max(self.grace_until).since(self.local) * self.slowdown());
-        self.wake
+        self.wake_at
     }
 
     /// Returns the factor by which timeouts are extended: 1 unless the node was late recently.
@@ -118,7 +120,7 @@ impl Clock {
 
     /// Returns the number of late wake-ups.
     pub(super) fn late_wakes(&self) -> u64 {
-        self.late_wakes
+        self.late_wake_count
     }
 }
 

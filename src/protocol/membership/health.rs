@@ -43,14 +43,14 @@ pub(super) struct LocalHealth {
 impl LocalHealth {
     /// Starts, evaluates or ends a roll call. Returns the peers to ping now.
     pub(super) fn check(&mut self, peers: &BTreeMap<NodeId, Peer>, now: Time) -> Vec<NodeId> {
-        let last_seen = peers.values().map(|peer| peer.last_seen).max().unwrap_or(now);
+        let last_seen = peers.values().map(|peer| peer.last_packet_at).max().unwrap_or(now);
         // A packet from any peer ends the roll call.
         self.roll_call_start.take_if(|began| last_seen >= *began);
         // Skip peers that have long been silent, such as those that only other nodes reach. They say nothing about the
         // current state of this node's link.
         let recent_peers = peers.iter().filter(|(_, peer)| {
             peer.state != PeerState::Down
-                && peer.silent_for(now) <= CONFIRM_AFTER + TIMEOUT_EXTENSION
+                && peer.unexcused_silence(now) <= CONFIRM_AFTER + TIMEOUT_EXTENSION
         });
         // A peer on a slow link gets its `slack` as extra time to answer.
         let has_missed = |(_, peer): &(_, &Peer)| {
@@ -73,7 +73,7 @@ impl LocalHealth {
         self.roll_call_start.get_or_insert(now);
         self.ping_at = Some(now + PING_INTERVAL);
         // The failure detector already pings the silent peers.
-        let others = recent_peers.filter(|(_, peer)| peer.linked && peer.silent_since.is_none());
+        let others = recent_peers.filter(|(_, peer)| peer.is_linked && peer.silent_since.is_none());
         others.map(|(node, _)| *node).take(ROLL_CALL_PEERS_MAX).collect()
     }
 

@@ -50,9 +50,9 @@ impl SwimView {
 /// detector's local clock, which omits the time in which this node did not run.
 #[derive(Debug)]
 pub(super) struct Peer {
-    pub(super) linked: bool,
+    pub(super) is_linked: bool,
     /// Whether the detector has emitted the peer's first `Alive` event.
-    pub(super) reported_up: bool,
+    pub(super) was_reported_up: bool,
     /// The renewal number of the peer's current SWIM identity, as reported by the peer itself. It rises when the peer
     /// restarts or was declared dead.
     pub(super) renewal: Option<u64>,
@@ -60,7 +60,7 @@ pub(super) struct Peer {
     /// When the peer entered `state`, in real time.
     pub(super) state_since: Time,
     /// When a packet last arrived from the peer.
-    pub(super) last_seen: Time,
+    pub(super) last_packet_at: Time,
     /// When the first unanswered ping was sent, or the link was lost.
     pub(super) silent_since: Option<Time>,
     /// Extra time to answer, granted because the link is slow.
@@ -71,7 +71,7 @@ pub(super) struct Peer {
     /// here but refutes our suspicion through other nodes. The peer is then alive, and only our link to it is at fault.
     pub(super) unwatched_until: Time,
     /// Whether this node raised the current suspicion.
-    pub(super) raised_suspicion: bool,
+    pub(super) has_raised_suspicion: bool,
     /// `None` while SWIM does not know the peer.
     pub(super) swim: Option<SwimView>,
     /// When SWIM began to suspect it.
@@ -82,34 +82,34 @@ impl Peer {
     /// Creates a peer without a link. `now` is on the local clock, and `state_since` is the same moment in real time.
     pub(super) fn new(now: Time, state_since: Time) -> Self {
         Self {
-            linked: false,
-            reported_up: false,
+            is_linked: false,
+            was_reported_up: false,
             renewal: None,
             state: PeerState::Up,
             state_since,
-            last_seen: now,
+            last_packet_at: now,
             silent_since: None,
             slack: Duration::ZERO,
             ping_at: now,
             unwatched_until: Time::START,
-            raised_suspicion: false,
+            has_raised_suspicion: false,
             swim: None,
             swim_suspects_since: None,
         }
     }
 
     /// Records a new link. The peer counts as just seen, and monitoring resumes at once.
-    pub(super) fn link(&mut self, now: Time) {
-        self.linked = true;
-        self.last_seen = now;
+    pub(super) fn on_link_up(&mut self, now: Time) {
+        self.is_linked = true;
+        self.last_packet_at = now;
         self.silent_since = None;
         self.unwatched_until = Time::START;
-        self.raised_suspicion = false;
+        self.has_raised_suspicion = false;
     }
 
     /// Records that the link is gone. The peer counts as silent from now on.
-    pub(super) fn unlink(&mut self, now: Time) {
-        self.linked = false;
+    pub(super) fn on_link_down(&mut self, now: Time) {
+        self.is_linked = false;
         self.silent_since = Some(now);
     }
 
@@ -118,7 +118,7 @@ impl Peer {
     pub(super) fn on_packet(&mut self, now: Time, ago: Duration) -> bool {
         // This is `now - ago`, but no earlier than the clock's start.
         let arrived_at = Time::from_nanos(now.since(Time::START + ago).as_nanos() as u64);
-        self.last_seen = self.last_seen.max(arrived_at);
+        self.last_packet_at = self.last_packet_at.max(arrived_at);
         if self.silent_since.is_some_and(|since| since > arrived_at) {
             return false;
         }
@@ -148,14 +148,14 @@ impl Peer {
     }
 
     /// Returns how long the peer has been silent beyond `excused_silence`.
-    pub(super) fn silent_for(&self, now: Time) -> Duration {
+    pub(super) fn unexcused_silence(&self, now: Time) -> Duration {
         self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.excused_silence()))
     }
 
     /// Returns how long the peer may be silent before that counts against it: the slack, or a multiple of it without a
     /// link.
     pub(super) fn excused_silence(&self) -> Duration {
-        if self.linked { self.slack } else { RECONNECT_SLACK_FACTOR * self.slack }
+        if self.is_linked { self.slack } else { RECONNECT_SLACK_FACTOR * self.slack }
     }
 
     /// Returns the incarnation that SWIM suspects, which the peer needs in order to refute the suspicion.
@@ -173,27 +173,27 @@ impl Peer {
         now: Time,
         watch_backoff: Duration,
     ) {
-        let changed = self.swim != Some(view) || self.renewal != Some(renewal);
+        let has_changed = self.swim != Some(view) || self.renewal != Some(renewal);
         self.renewal = Some(renewal);
         self.swim = Some(view);
-        if !changed {
+        if !has_changed {
             return;
         }
         match view.state {
             State::Alive => {
-                if std::mem::take(&mut self.raised_suspicion) && self.silent_since.is_some() {
+                if std::mem::take(&mut self.has_raised_suspicion) && self.silent_since.is_some() {
                     self.unwatched_until = now + watch_backoff;
                 }
                 self.swim_suspects_since = None;
             }
             State::Suspect => {
                 self.swim_suspects_since = Some(now);
-                if self.linked {
+                if self.is_linked {
                     self.start_pinging(now);
                 }
             }
             State::Down => {
-                if self.linked {
+                if self.is_linked {
                     self.start_pinging(now);
                 }
             }

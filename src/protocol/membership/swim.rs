@@ -63,19 +63,19 @@ impl rand_core::TryRng for SeededRng {
 /// The packets and timers that foca has requested.
 #[derive(Default)]
 struct Actions {
-    send: Vec<(NodeId, Vec<u8>)>,
+    datagrams: Vec<(NodeId, Vec<u8>)>,
     timers: Vec<(Timer<Identity>, Duration)>,
     /// This node's incarnation in the last packet sent. foca exposes it in no other way.
     incarnation: Option<u16>,
     /// How many times this node has taken a new renewal number.
-    renewals: u64,
+    renewal_count: u64,
 }
 
 impl Runtime<Identity> for Actions {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
         // Peers' states are read from foca's member list. That list omits this node, so track its renewals here.
         if let Notification::Rejoin(_) = notification {
-            self.renewals += 1;
+            self.renewal_count += 1;
             self.incarnation = Some(0);
         }
     }
@@ -83,7 +83,7 @@ impl Runtime<Identity> for Actions {
     fn send_to(&mut self, to: Identity, packet: &[u8]) {
         if let Some((datagram, incarnation)) = to_wire(packet) {
             self.incarnation = Some(incarnation);
-            self.send.push((to.node, datagram));
+            self.datagrams.push((to.node, datagram));
         }
     }
 
@@ -104,12 +104,12 @@ pub(super) struct Swim {
     /// This node's incarnation.
     incarnation: u16,
     /// Whether foca has been called since the last `take_changed`.
-    changed: bool,
+    may_have_changed: bool,
     /// The cluster size that foca is configured for.
-    members: usize,
+    member_count: usize,
     /// The factor by which foca's timers are lengthened for slow links. The wrapper applies it, because foca cannot
     /// change its probe times while it runs.
-    stretch: u32,
+    timer_factor: u32,
 }
 
 impl Swim {
@@ -121,9 +121,9 @@ impl Swim {
             timer_seq: 0,
             gossip_at: None,
             incarnation: 0,
-            changed: false,
-            members: 1,
-            stretch: 1,
+            may_have_changed: false,
+            member_count: 1,
+            timer_factor: 1,
         }
     }
 
@@ -132,8 +132,8 @@ impl Swim {
         Incarnation { renewal: self.foca.identity().renewal, incarnation: self.incarnation }
     }
 
-    pub(super) fn renewals(&self) -> u64 {
-        self.actions.renewals
+    pub(super) fn renewal_count(&self) -> u64 {
+        self.actions.renewal_count
     }
 
     /// Returns all members that SWIM knows, with their states.
@@ -146,11 +146,11 @@ impl Swim {
 
     /// Returns whether any member's state may have changed since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
-        std::mem::take(&mut self.changed)
+        std::mem::take(&mut self.may_have_changed)
     }
 
-    pub(super) fn take_sends(&mut self) -> Vec<(NodeId, Vec<u8>)> {
-        std::mem::take(&mut self.actions.send)
+    pub(super) fn take_datagrams(&mut self) -> Vec<(NodeId, Vec<u8>)> {
+        std::mem::take(&mut self.actions.datagrams)
     }
 
     /// Returns when [`Swim::run_timers`] must next be called.
@@ -228,31 +228,31 @@ impl Swim {
     pub(super) fn renew_above(&mut self, known_renewal: u64, now: Time) {
         let me = Identity { renewal: known_renewal.saturating_add(1), ..*self.foca.identity() };
         if self.foca.change_identity(me, &mut self.actions).is_ok() {
-            self.actions.renewals += 1;
+            self.actions.renewal_count += 1;
             self.incarnation = 0;
         }
         self.absorb_actions(now);
     }
 
     /// Tells foca the number of members, because it retransmits each update more often in a larger cluster.
-    pub(super) fn resize(&mut self, members: usize) {
-        if members != self.members {
-            self.members = members;
-            let _ = self.foca.set_config(config(members));
+    pub(super) fn resize(&mut self, member_count: usize) {
+        if member_count != self.member_count {
+            self.member_count = member_count;
+            let _ = self.foca.set_config(config(member_count));
         }
     }
 
     /// Lengthens the timers of probes and suspicions, pending ones included, for a link that needs `slack` of extra
     /// time to answer.
     pub(super) fn set_slack(&mut self, slack: Duration, now: Time) {
-        let stretch = 1 + slack.div_duration_f32(PROBE_ROUND_TRIP).ceil() as u32;
-        let old_stretch = std::mem::replace(&mut self.stretch, stretch);
-        if stretch == old_stretch {
+        let timer_factor = 1 + slack.div_duration_f32(PROBE_ROUND_TRIP).ceil() as u32;
+        let old_factor = std::mem::replace(&mut self.timer_factor, timer_factor);
+        if timer_factor == old_factor {
             return;
         }
         for ((due, kind, number), timer) in std::mem::take(&mut self.timers) {
             let due = if awaits_answer(&timer) {
-                now + due.since(now) * stretch / old_stretch
+                now + due.since(now) * timer_factor / old_factor
             } else {
                 due
             };
@@ -270,7 +270,7 @@ impl Swim {
     /// Must follow each call that makes foca act. Schedules the timers that foca requested, and a gossip round if
     /// updates are pending. Also notes that members' states and this node's incarnation may have changed.
     fn absorb_actions(&mut self, now: Time) {
-        self.changed = true;
+        self.may_have_changed = true;
         if let Some(incarnation) = self.actions.incarnation.take() {
             self.incarnation = incarnation;
         }
@@ -280,7 +280,7 @@ impl Swim {
                 Timer::ProbeRandomMember(_) => 1,
                 _ => 2,
             };
-            let after = if awaits_answer(&timer) { after * self.stretch } else { after };
+            let after = if awaits_answer(&timer) { after * self.timer_factor } else { after };
             self.timer_seq += 1;
             self.timers.insert((now + after, kind, self.timer_seq), timer);
         }
@@ -299,10 +299,10 @@ fn awaits_answer(timer: &Timer<Identity>) -> bool {
 }
 
 /// Returns foca's settings for a cluster of this size.
-fn config(members: usize) -> Config {
+fn config(member_count: usize) -> Config {
     // If each receiver retransmits an update 3 log n times, it reaches all members even with 10 % packet loss (Das et
     // al. 2002, section 4.1).
-    let log2_members = (usize::BITS - members.leading_zeros()).max(2);
+    let log2_members = (usize::BITS - member_count.leading_zeros()).max(2);
     let transmissions = 3 * log2_members;
     let transmissions = u8::try_from(transmissions).ok().and_then(NonZeroU8::new);
     let packet_bytes = NonZeroUsize::new(NODE_IDS_BYTES + DATAGRAM_BYTES_MAX);

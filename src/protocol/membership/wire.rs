@@ -86,13 +86,13 @@ pub(super) enum DecodedDatagram {
         sender: Incarnation,
         receiver_renewal: u64,
         updates: Vec<Member<Identity>>,
-        packet: Packet,
+        packet: PacketHeader,
     },
 }
 
 /// The header of a foca packet, without its updates.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) struct Packet {
+pub(super) struct PacketHeader {
     bytes: Vec<u8>,
     /// Whether a count of updates, which may be zero, followed the header.
     has_updates: bool,
@@ -166,11 +166,11 @@ fn decode_swim(
         sender: Incarnation { renewal: header.src.renewal, incarnation: header.src_incarnation },
         receiver_renewal: header.dst.renewal,
         updates,
-        packet: Packet { bytes, has_updates },
+        packet: PacketHeader { bytes, has_updates },
     })
 }
 
-impl Packet {
+impl PacketHeader {
     /// Rebuilds the packet for foca, with only the given updates.
     pub(super) fn with_updates(
         mut self,

@@ -207,8 +207,8 @@ impl Write {
     ///
     /// A client that writes one key repeatedly thus costs the peers one cell per message.
     #[inline]
-    pub(crate) fn cover(&mut self, earlier: &Self) -> bool {
-        let is_successor = match (&self.cells[..], &earlier.cells[..]) {
+    pub(crate) fn try_cover(&mut self, earlier: &Self) -> bool {
+        let directly_follows = match (&self.cells[..], &earlier.cells[..]) {
             ([new], [old]) => {
                 self.stamp > earlier.stamp
                     && self.stamp.origin == earlier.stamp.origin
@@ -221,7 +221,7 @@ impl Write {
         // This write would cover the dots that it covers so far, `earlier` itself, and the dots that `earlier` covers.
         let total = self.covers.checked_add(earlier.covers).and_then(|sum| sum.checked_add(1));
         match total {
-            Some(total) if is_successor && total <= COVERS_MAX => {
+            Some(total) if directly_follows && total <= COVERS_MAX => {
                 self.covers = total;
                 true
             }
@@ -679,13 +679,13 @@ impl<'de> Deserialize<'de> for Seen {
 
 /// A cell as the store keeps it.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct KeptCell {
+pub(crate) struct StoredCell {
     pub(crate) stamp: Stamp,
     /// The sequence number of the cell's dot.
     pub(crate) seq: u64,
     pub(crate) cell: CellWrite,
     /// The other versions that this cell has beaten at this replica, beyond those that its writer had seen.
-    pub(crate) known: Seen,
+    pub(crate) beaten: Seen,
 }
 
 #[cfg(test)]

@@ -19,12 +19,12 @@ use super::stamp::{Dot, Stamp};
 use super::time::WallTime;
 
 /// The most records of one key.
-pub(crate) const RECORDS_PER_KEY: usize = 8;
+pub(crate) const RECORDS_PER_KEY_MAX: usize = 8;
 
 /// The most keys that have records. Finding the oldest key means sorting all of them. So when there are more, many are
-/// dropped at once, down to [`KEYS_MIN`].
+/// dropped at once, down to [`KEYS_AFTER_DROP`].
 const KEYS_MAX: usize = 1_100;
-const KEYS_MIN: usize = 1_000;
+const KEYS_AFTER_DROP: usize = 1_000;
 
 /// The most bytes of all records.
 pub(crate) const BYTES_MAX: usize = 16 << 20;
@@ -94,7 +94,7 @@ pub(crate) struct ConflictRecords {
     /// No recorded value expires before this time, so `expire` need not scan the records until then.
     next_expiry: Option<WallTime>,
     /// The number of records dropped for lack of space.
-    pub(crate) dropped: u64,
+    pub(crate) dropped_count: u64,
 }
 
 impl Side {
@@ -103,13 +103,13 @@ impl Side {
     }
 
     /// Returns the expiry time, if this cell sets a TTL.
-    pub(crate) fn deadline(&self) -> Option<WallTime> {
+    pub(crate) fn ttl_deadline(&self) -> Option<WallTime> {
         let value = self.content.value().filter(|_| Role::of(&self.field) == Role::Deadline)?;
         Some(WallTime(role::deadline(value)))
     }
 
     /// Keeps only the first `bytes_max` bytes of the value. Returns whether there were more.
-    pub(crate) fn shorten(&mut self, bytes_max: usize) -> bool {
+    pub(crate) fn truncate_value(&mut self, bytes_max: usize) -> bool {
         let Some(value) = self.content.value().filter(|it| it.len() > bytes_max) else {
             return false;
         };
@@ -119,14 +119,14 @@ impl Side {
     }
 
     /// Whether the cell holds a client's value, rather than a tombstone or a TTL.
-    pub(crate) fn has_value(&self) -> bool {
-        self.content.value().is_some() && self.deadline().is_none()
+    pub(crate) fn has_client_value(&self) -> bool {
+        self.content.value().is_some() && self.ttl_deadline().is_none()
     }
 
     /// Whether the cell has client data, which expiry must erase. That includes the tombstone of a hash field or of a
     /// member of a set or sorted set, because its field contains the removed name.
-    fn has_data(&self) -> bool {
-        self.has_value()
+    fn has_client_data(&self) -> bool {
+        self.has_client_value()
             || !self.field.is_whole_key()
                 && matches!(Role::of(&self.field), Role::Hash | Role::Set | Role::Sorted)
     }
@@ -169,7 +169,7 @@ impl Record {
 impl ConflictRecords {
     /// Records a TTL that lost a conflict. The key's lost values with the same or a lower stamp, from any writer, are
     /// erased at `expires_at`, because the TTL would have applied to them.
-    pub(crate) fn add_ttl(&mut self, key: &Key, stamp: Stamp, expires_at: WallTime) {
+    pub(crate) fn add_lost_ttl(&mut self, key: &Key, stamp: Stamp, expires_at: WallTime) {
         let records = self.by_key.get_mut(key).into_iter().flatten();
         let losers = records.map(|record| &mut record.loser);
         for loser in losers.filter(|loser| loser.stamp <= stamp) {
@@ -198,7 +198,7 @@ impl ConflictRecords {
         });
 
         // Apply the lost TTLs that arrived before this value.
-        let (stamp, is_ttl) = (record.loser.stamp, record.loser.deadline().is_some());
+        let (stamp, is_ttl) = (record.loser.stamp, record.loser.ttl_deadline().is_some());
         let hash = XxHash3_64::oneshot(&record.key);
         let ttls = self
             .lost_ttls
@@ -209,16 +209,16 @@ impl ConflictRecords {
 
         // If one write set both a value and a TTL, only the value gets a record, whichever of the two arrives first.
         let is_value_or_ttl_of_same_write = |existing: &Record| {
-            existing.loser.stamp == stamp && existing.loser.deadline().is_some() != is_ttl
+            existing.loser.stamp == stamp && existing.loser.ttl_deadline().is_some() != is_ttl
         };
         match records.iter().position(is_value_or_ttl_of_same_write) {
             Some(_) if is_ttl => return,
             Some(ttl_index) => {
                 self.bytes -= records.remove(ttl_index).map_or(0, |ttl| ttl.bytes());
             }
-            None if records.len() == RECORDS_PER_KEY => {
+            None if records.len() == RECORDS_PER_KEY_MAX => {
                 self.bytes -= records.pop_front().map_or(0, |oldest| oldest.bytes());
-                self.dropped += 1;
+                self.dropped_count += 1;
             }
             None => {}
         }
@@ -255,12 +255,12 @@ impl ConflictRecords {
         self.by_key.values().map(VecDeque::len).sum()
     }
 
-    /// Removes and returns the records of `key`, or all records. Removing all also resets `dropped`.
+    /// Removes and returns the records of `key`, or all records. Removing all also resets `dropped_count`.
     pub(crate) fn clear(&mut self, key: Option<&Key>) -> Vec<Record> {
         let removed = match key {
             Some(key) => Vec::from(self.by_key.remove(key).unwrap_or_default()),
             None => {
-                self.dropped = 0;
+                self.dropped_count = 0;
                 std::mem::take(&mut self.by_key).into_values().flatten().collect()
             }
         };
@@ -269,7 +269,9 @@ impl ConflictRecords {
     }
 
     /// Yields the key, stamp and `writer` field of each side that lacks its writer's name, for the caller to fill in.
-    pub(crate) fn unnamed(&mut self) -> impl Iterator<Item = (&Key, Stamp, &mut Option<String>)> {
+    pub(crate) fn missing_writer_names(
+        &mut self,
+    ) -> impl Iterator<Item = (&Key, Stamp, &mut Option<String>)> {
         self.by_key.iter_mut().flat_map(|(key, records)| {
             let sides = records.iter_mut().flat_map(Record::sides_mut);
             sides
@@ -293,7 +295,8 @@ impl ConflictRecords {
                 let loser = Some(loser).filter(|loser| !loser.field.is_whole_key());
                 let sides = [Some(winner), loser].into_iter().flatten();
                 for side in sides.filter(|side| {
-                    side.has_data() && side.expires.is_none_or(|expires| expires > expires_at)
+                    side.has_client_data()
+                        && side.expires.is_none_or(|expires| expires > expires_at)
                 }) {
                     side.expires = Some(expires_at);
                     is_changed = true;
@@ -311,7 +314,7 @@ impl ConflictRecords {
         }
         for side in self.by_key.values_mut().flatten().flat_map(Record::sides_mut) {
             let has_expired = side.expires.take_if(|at| *at <= now).is_some();
-            if has_expired && side.has_data() {
+            if has_expired && side.has_client_data() {
                 self.bytes -= side.bytes();
                 // Erase the field's name too, because in a set the name is the value.
                 (side.field, side.content) = (Field::whole_key(), Content::Tombstone);
@@ -322,15 +325,15 @@ impl ConflictRecords {
         true
     }
 
-    /// Drops the keys whose newest record is oldest, until `KEYS_MIN` keys remain.
+    /// Drops the keys whose newest record is oldest, until `KEYS_AFTER_DROP` keys remain.
     fn drop_oldest_keys(&mut self) {
         let newest_number_and_key = |(key, records): (&Key, &VecDeque<Record>)| {
             (records.back().map(|record| record.number), key.clone())
         };
         let mut keys = Vec::from_iter(self.by_key.iter().map(newest_number_and_key));
         keys.sort_unstable();
-        for (_, key) in keys.iter().take(keys.len() - KEYS_MIN) {
-            self.dropped += self.clear(Some(key)).len() as u64;
+        for (_, key) in keys.iter().take(keys.len() - KEYS_AFTER_DROP) {
+            self.dropped_count += self.clear(Some(key)).len() as u64;
         }
     }
 
@@ -353,10 +356,10 @@ impl ConflictRecords {
             let has_truncated = records
                 .iter_mut()
                 .flat_map(Record::sides_mut)
-                .any(|side| side.shorten(TRUNCATED_BYTES));
+                .any(|side| side.truncate_value(TRUNCATED_BYTES));
             if !has_truncated {
                 records.pop_front();
-                self.dropped += 1;
+                self.dropped_count += 1;
             }
             self.bytes -= size_before - size(records);
             if records.is_empty() {
@@ -416,7 +419,7 @@ mod tests {
         assert_eq!(losers(&records, "quiet"), [(1, None)]);
         let hot = losers(&records, "hot");
         assert_eq!((hot[0], hot[7]), ((99, None), (92, Some(Omitted::Shortened(2_000_000)))));
-        assert_eq!((hot.len(), records.dropped), (RECORDS_PER_KEY, 90));
+        assert_eq!((hot.len(), records.dropped_count), (RECORDS_PER_KEY_MAX, 90));
     }
 
     #[test]
@@ -443,7 +446,7 @@ mod tests {
         (0..3_000).for_each(|seq| records.add(record(&seq.to_string(), seq, 1), None));
         assert!((2_000..3_000).all(|seq| losers(&records, &seq.to_string()) == [(seq, None)]));
         assert!(records.count() <= KEYS_MAX);
-        assert_eq!(records.count() as u64 + records.dropped, 3_000);
+        assert_eq!(records.count() as u64 + records.dropped_count, 3_000);
     }
 
     #[test]
@@ -457,9 +460,9 @@ mod tests {
             for record in order {
                 let Record { key, loser, .. } = record;
                 loser
-                    .deadline()
+                    .ttl_deadline()
                     .into_iter()
-                    .for_each(|expires_at| records.add_ttl(key, loser.stamp, expires_at));
+                    .for_each(|expires_at| records.add_lost_ttl(key, loser.stamp, expires_at));
                 records.add(record.clone(), None);
             }
             assert!(!records.expire(WallTime(49)));
@@ -480,7 +483,7 @@ mod tests {
             let mut records = ConflictRecords::default();
             for (step, record) in [Some(&value), Some(&later), None].into_iter().enumerate() {
                 if step == ttl_step {
-                    records.add_ttl(&value.key, stamp, WallTime(50));
+                    records.add_lost_ttl(&value.key, stamp, WallTime(50));
                 }
                 record.into_iter().for_each(|it| records.add(it.clone(), None));
             }
@@ -504,7 +507,7 @@ mod tests {
                 let all = records.newest_first(None);
                 prop_assert_eq!(records.bytes, all.iter().map(|it| it.bytes()).sum::<usize>());
                 prop_assert!(records.bytes <= 1 << 20);
-                prop_assert_eq!(all.len() as u64 + records.dropped, seq);
+                prop_assert_eq!(all.len() as u64 + records.dropped_count, seq);
             }
         }
     }

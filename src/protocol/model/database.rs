@@ -60,7 +60,7 @@ impl Database {
 
     /// The name under which a key of this database is stored.
     #[inline]
-    pub(crate) fn stored(self, name: &[u8]) -> Cow<'_, [u8]> {
+    pub(crate) fn stored_key(self, name: &[u8]) -> Cow<'_, [u8]> {
         match self.0 {
             0 => Cow::Borrowed(name),
             number => Cow::Owned([RESERVED_PREFIX, &[number], name].concat()),
@@ -127,7 +127,7 @@ mod tests {
         #[test]
         fn a_stored_key_splits_back_into_its_database_and_name(name in prop::collection::vec(any::<u8>(), 0..20), number in 0..16i64) {
             let database = Database::try_from(number).unwrap();
-            let stored = database.stored(&name);
+            let stored = database.stored_key(&name);
             prop_assert_eq!(Database::split(&stored), (database, &name[..]));
             prop_assert!(!is_reserved(&stored));
         }
@@ -138,8 +138,8 @@ mod tests {
         let decode = |number: i64| crate::msgpack::decode(&crate::msgpack::encode(&number)).ok();
         assert_eq!([16, 17, -1].map(decode), [Some(Database::PROBES), None, None]);
         assert!(Database::try_from(16).is_err());
-        assert!(is_probe(&Database::PROBES.stored(b"k")));
-        assert!(Database::all().all(|it| !is_probe(&it.stored(b"__probe:k"))));
+        assert!(is_probe(&Database::PROBES.stored_key(b"k")));
+        assert!(Database::all().all(|it| !is_probe(&it.stored_key(b"__probe:k"))));
     }
 
     #[test]

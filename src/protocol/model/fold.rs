@@ -7,7 +7,7 @@
 //! The vectors then no longer say which dots of those origins the cluster had. But a join or a restore must know that
 //! exactly, to tell a cell that the cluster has deleted from one that it has never seen. So the *fold record*, a
 //! replicated cell, lists every origin that was ever dropped, with the dots that the members had of it. It names each
-//! origin by a short hash, its *tag*. A vector and its fold record together are a replica's causal [`Context`].
+//! origin by a short hash, its *tag*. A vector and its fold record together are a replica's causal [`CausalContext`].
 //!
 //! A returning member may bring a dot that the record does not list. Suppose that the record lists the dots 1 to 3 of
 //! the dropped origin X, and the member has made write 4 under X while it was offline. X then returns to the vectors
@@ -121,16 +121,16 @@ fn read_dots(rest: &mut Unpacker<'_>, mut on_range: impl FnMut(u64, u64)) -> Opt
 
 /// All dots that a replica has seen.
 #[derive(Clone, Copy)]
-pub(crate) struct Context<'a> {
+pub(crate) struct CausalContext<'a> {
     pub(crate) vector: &'a VersionVector,
     /// The fold whose marker is in the vector.
     pub(crate) fold: Option<&'a Fold>,
 }
 
-impl Context<'_> {
+impl CausalContext<'_> {
     /// Whether `dot` is in the vector or is listed in the fold record.
     pub(crate) fn contains(self, dot: Dot) -> bool {
-        self.vector.contains(dot) || self.fold.is_some_and(|it| it.holds(dot))
+        self.vector.contains(dot) || self.fold.is_some_and(|it| it.lists(dot))
     }
 
     /// Whether the fold with this marker is the replica's current fold or an earlier one.
@@ -141,18 +141,18 @@ impl Context<'_> {
     /// Whether the context contains all of `dots`. The marker of an earlier fold counts as contained.
     pub(crate) fn covers(self, dots: &VersionVector) -> bool {
         let mut missing = dots.without(self.vector);
-        self.fold.inspect(|it| it.strip(&mut missing));
+        self.fold.inspect(|it| it.remove_dropped_from(&mut missing));
         missing.is_empty()
     }
 
     /// Returns the highest sequence number of `origin` in the context that is at most `seq_max`, or 0 if there is none.
-    pub(crate) fn last(self, origin: Origin, seq_max: u64) -> u64 {
+    pub(crate) fn last_seq(self, origin: Origin, seq_max: u64) -> u64 {
         let last_in = |vector: &VersionVector| {
             let ranges = vector.origin(origin).map_or(&[][..], Intervals::ranges);
             let range = ranges.iter().rfind(|(first, _)| *first <= seq_max);
             range.map_or(0, |&(_, last)| last.min(seq_max))
         };
-        last_in(self.vector).max(self.fold.map_or(0, |fold| last_in(&fold.held(origin))))
+        last_in(self.vector).max(self.fold.map_or(0, |fold| last_in(&fold.listed_dots(origin))))
     }
 }
 
@@ -215,14 +215,16 @@ impl Fold {
     }
 
     /// Whether the members had `dot` when its origin was dropped.
-    pub(crate) fn holds(&self, dot: Dot) -> bool {
-        let mut holds = false;
-        self.for_each_range(dot.origin, |first, last| holds |= (first..=last).contains(&dot.seq));
-        holds
+    pub(crate) fn lists(&self, dot: Dot) -> bool {
+        let mut is_listed = false;
+        self.for_each_range(dot.origin, |first, last| {
+            is_listed |= (first..=last).contains(&dot.seq)
+        });
+        is_listed
     }
 
     /// Returns the dots that the members had of `origin` when it was dropped.
-    pub(crate) fn held(&self, origin: Origin) -> VersionVector {
+    pub(crate) fn listed_dots(&self, origin: Origin) -> VersionVector {
         let mut dots = VersionVector::default();
         self.for_each_range(origin, |first, last| {
             // Skip the empty set, which is decoded as the range from 1 to 0, and the invalid ranges of a damaged
@@ -250,7 +252,7 @@ impl Fold {
 
     /// Whether another replica knows any origin that this fold has dropped. It does if the origin is in its vector, or
     /// is listed in its own fold record.
-    pub(crate) fn is_known_to(
+    pub(crate) fn shares_dropped_origin(
         &self,
         their_vector: &VersionVector,
         their_fold: Option<&Self>,
@@ -274,7 +276,7 @@ impl Fold {
     ///
     /// This is also true for a replica with an abandoned fold: it led a fold of its own, applied it, and became
     /// unreachable before any other member did.
-    pub(crate) fn is_successor_of(&self, their_vector: &VersionVector) -> bool {
+    pub(crate) fn was_missed_by(&self, their_vector: &VersionVector) -> bool {
         let is_known = |origin| self.drops(origin) || self.parameters.cut.origin(origin).is_some();
         their_vector.floor() < self.floor().0
             && their_vector.iter().any(|(origin, _)| is_known(origin))
@@ -282,14 +284,14 @@ impl Fold {
 
     /// Removes the dropped origins and replaced markers from `vector`. The exception is an origin of which the vector
     /// has a dot that the record does not list. That origin stays, and gains all the dots that the record lists for it.
-    pub(crate) fn strip(&self, vector: &mut VersionVector) {
+    pub(crate) fn remove_dropped_from(&self, vector: &mut VersionVector) {
         let origins = vector.iter().map(|(origin, _)| origin);
         let dropped: Vec<_> = origins.filter(|origin| self.drops(*origin)).collect();
         for origin in dropped {
-            let recorded_dots = self.held(origin);
-            vector.merge(&recorded_dots);
-            if MARKERS.contains(&origin) || vector.origin(origin) == recorded_dots.origin(origin) {
-                vector.forget(origin);
+            let listed_dots = self.listed_dots(origin);
+            vector.merge(&listed_dots);
+            if MARKERS.contains(&origin) || vector.origin(origin) == listed_dots.origin(origin) {
+                vector.remove_origin(origin);
             }
         }
     }
@@ -321,7 +323,7 @@ impl VersionVector {
     /// Whether the vector includes the stored cell with this stamp and dot. If the vector has the cell's origin, the
     /// dot decides. If not, a fold may have dropped that origin, and the cell counts as included if its Lamport counter
     /// is at most the floor.
-    pub(crate) fn includes(&self, stamp: Stamp, dot: Dot) -> bool {
+    pub(crate) fn includes_cell(&self, stamp: Stamp, dot: Dot) -> bool {
         self.origin(dot.origin)
             .map_or_else(|| stamp.lamport.0 <= self.floor(), |seqs| seqs.contains(dot.seq))
     }
@@ -333,7 +335,7 @@ impl VersionVector {
     }
 
     /// Like [`Self::merge`], but if the folds differ, the result is the vector with the later fold.
-    pub(crate) fn join(&mut self, other: &Self) {
+    pub(crate) fn merge_across_folds(&mut self, other: &Self) {
         match self.floor().cmp(&other.floor()) {
             Ordering::Less => self.clone_from(other),
             Ordering::Equal => self.merge(other),
@@ -342,7 +344,7 @@ impl VersionVector {
     }
 
     /// Like [`Self::intersection`], but if the folds differ, the result is the vector with the earlier fold.
-    pub(crate) fn meet(&self, other: &Self) -> Self {
+    pub(crate) fn intersection_across_folds(&self, other: &Self) -> Self {
         match self.floor().cmp(&other.floor()) {
             Ordering::Less => self.clone(),
             Ordering::Equal => self.intersection(other),
@@ -388,7 +390,7 @@ mod tests {
             (0..100_000)
                 .all(|origin| second.drops(Origin(origin)) == (1_000..3_000).contains(&origin))
         );
-        let holds = |origin, seq| second.holds(Dot { origin: Origin(origin), seq });
+        let holds = |origin, seq| second.lists(Dot { origin: Origin(origin), seq });
         assert!(
             (1_001..2_000).all(|origin| holds(origin, 3) && !holds(origin, 4))
                 && !holds(1, 1)
@@ -398,16 +400,14 @@ mod tests {
         // A replica has missed a fold only if its vector has a lower floor, and an origin or marker that the fold
         // knows. The origins 5 to 8 are unrelated.
         let mut their_vector = vector(5..9);
-        assert!(
-            !second.is_successor_of(&their_vector) && second.is_successor_of(&vector(5..1_001))
-        );
-        assert!(second.is_successor_of(&vector(0..1)), "a remaining origin also relates the two");
+        assert!(!second.was_missed_by(&their_vector) && second.was_missed_by(&vector(5..1_001)));
+        assert!(second.was_missed_by(&vector(0..1)), "a remaining origin also relates the two");
         their_vector.insert(first.parameters.marker);
-        assert!(second.is_successor_of(&their_vector) && !first.is_successor_of(&their_vector));
+        assert!(second.was_missed_by(&their_vector) && !first.was_missed_by(&their_vector));
         // The marker of an abandoned fold, whose floor lies between those of the two folds.
         let mut abandoned = vector(0..1);
         abandoned.insert(marker(Lamport(15), 99));
-        assert!(second.is_successor_of(&abandoned) && !first.is_successor_of(&abandoned));
+        assert!(second.was_missed_by(&abandoned) && !first.was_missed_by(&abandoned));
     }
 
     #[test]
@@ -416,14 +416,14 @@ mod tests {
         let (mut their_vector, late) =
             (vector(1_002..1_004), Dot { origin: Origin(1_001), seq: 4 });
         their_vector.insert(late);
-        first.strip(&mut their_vector);
+        first.remove_dropped_from(&mut their_vector);
         assert_eq!((their_vector.len(), their_vector.dots()), (1, 4));
         let marker = marker(Lamport(20), 2);
         let parameters =
             FoldParameters { marker, dropped: their_vector.clone(), ..first.parameters.clone() };
         let second = Fold::decode(&Fold::encode(&parameters, Some(&first)).into()).unwrap();
-        second.strip(&mut their_vector);
-        assert!(their_vector.is_empty() && second.holds(late) && !first.holds(late));
+        second.remove_dropped_from(&mut their_vector);
+        assert!(their_vector.is_empty() && second.lists(late) && !first.lists(late));
     }
 
     #[test]
@@ -439,7 +439,7 @@ mod tests {
             assert!(Fold::decode(&bytes.into()).is_none_or(|fold| {
                 !fold.drops(Origin(50_000))
                     && (1_000..2_000)
-                        .any(|origin| fold.holds(Dot { origin: Origin(origin), seq: 1 }))
+                        .any(|origin| fold.lists(Dot { origin: Origin(origin), seq: 1 }))
             }));
         }
     }

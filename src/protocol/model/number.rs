@@ -1,6 +1,6 @@
 //! Parses, adds and formats numbers, and resolves index ranges, as Redis does.
 //!
-//! Users expect `INCRBYFLOAT` to add 0.1 and 0.2 to 0.3. So `sum` uses a decimal *fixed-point* format where it can: an
+//! Users expect `INCRBYFLOAT` to add 0.1 and 0.2 to 0.3. So `add_floats` uses a decimal *fixed-point* format where it can: an
 //! `i128` that counts units of 10⁻¹⁷.
 
 use std::ops::Range;
@@ -46,7 +46,7 @@ pub fn integer(bytes: &[u8]) -> Option<i64> {
     if !is_canonical { None } else { std::str::from_utf8(bytes).ok()?.parse().ok() }
 }
 
-/// Returns the value that clients see for a counter whose increments from all nodes total `sum`. It saturates at 64
+/// Returns the value that clients see for a counter whose increments from all nodes total `add_floats`. It saturates at 64
 /// bits.
 pub(crate) fn clamp_counter(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
@@ -108,7 +108,7 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
 
 /// Adds two numbers given as text. If both fit the fixed-point format, they are rounded to `FRACTION_DIGITS` and added
 /// exactly in decimal, as users expect and as a Redis with 128-bit floats computes it.
-pub(crate) fn sum(one: &[u8], other: &[u8]) -> Result<String, FloatSumError> {
+pub(crate) fn add_floats(one: &[u8], other: &[u8]) -> Result<String, FloatSumError> {
     let (first, second) = (float(one), float(other));
     let (Some(first), Some(second)) = (first, second) else { return Err(FloatSumError::NotFloat) };
     if let (Some(one), Some(other)) = (parse_fixed_point(one), parse_fixed_point(other)) {
@@ -173,21 +173,21 @@ fn parse_fixed_point(bytes: &[u8]) -> Option<i128> {
 
 /// Resolves the inclusive indexes `start` and `end` in a sequence of `length` elements. Negative indexes count from the
 /// end. Returns `None` for an empty range.
-pub(crate) fn span(start: i64, end: i64, length: usize) -> Option<Range<usize>> {
+pub(crate) fn index_range(start: i64, end: i64, length: usize) -> Option<Range<usize>> {
     let size = i64::try_from(length).ok()?;
     let from = if start < 0 { (size.saturating_add(start)).max(0) } else { start };
     let to = if end < 0 { size.saturating_add(end) } else { end.min(size - 1) };
     (from <= to && from < size).then(|| from as usize..to as usize + 1)
 }
 
-/// Like [`span`], for the bytes of a string. If `end` lies before the string, Redis clamps it to the first byte.
-pub(crate) fn text_span(start: i64, end: i64, length: usize) -> Option<Range<usize>> {
+/// Like [`index_range`], for the bytes of a string. If `end` lies before the string, Redis clamps it to the first byte.
+pub(crate) fn string_index_range(start: i64, end: i64, length: usize) -> Option<Range<usize>> {
     if start < 0 && end < 0 && start > end {
         return None;
     }
     let size = i64::try_from(length).ok()?;
     let end = if end < 0 { size.saturating_add(end).max(0) } else { end };
-    span(start, end, length)
+    index_range(start, end, length)
 }
 
 #[cfg(test)]
@@ -197,7 +197,7 @@ mod tests {
     /// Sums of short decimals are exact, others as exact as a float.
     #[test]
     fn decimal_sums_are_exact() {
-        let sum = |one: &str, other: &str| sum(one.as_bytes(), other.as_bytes());
+        let sum = |one: &str, other: &str| add_floats(one.as_bytes(), other.as_bytes());
         assert_eq!(sum("0.1", "0.2").unwrap(), "0.3");
         assert_eq!(sum("10.50", "0.1").unwrap(), "10.6");
         assert_eq!(sum("5.0e3", "2.0e2").unwrap(), "5200");
@@ -236,13 +236,13 @@ mod tests {
 
     #[test]
     fn ranges_are_clamped_to_the_length() {
-        assert_eq!(span(0, -1, 3), Some(0..3));
-        assert_eq!(span(-100, 100, 3), Some(0..3));
-        assert_eq!(span(1, 0, 3), None);
-        assert_eq!(span(3, 9, 3), None);
-        assert_eq!(span(0, -4, 3), None);
-        assert_eq!(span(i64::MIN, i64::MAX, 0), None);
-        assert_eq!(text_span(0, -4, 3), Some(0..1));
-        assert_eq!(text_span(-1, -2, 3), None);
+        assert_eq!(index_range(0, -1, 3), Some(0..3));
+        assert_eq!(index_range(-100, 100, 3), Some(0..3));
+        assert_eq!(index_range(1, 0, 3), None);
+        assert_eq!(index_range(3, 9, 3), None);
+        assert_eq!(index_range(0, -4, 3), None);
+        assert_eq!(index_range(i64::MIN, i64::MAX, 0), None);
+        assert_eq!(string_index_range(0, -4, 3), Some(0..1));
+        assert_eq!(string_index_range(-1, -2, 3), None);
     }
 }

@@ -189,13 +189,13 @@ pub(in crate::protocol) struct Unpacker<'a> {
     /// The input that is not decoded yet.
     rest: &'a [u8],
     /// How many more bytes of writes the input may decode to.
-    budget: usize,
+    decoded_bytes_left: usize,
 }
 
 impl<'a> Unpacker<'a> {
     #[inline]
     pub(in crate::protocol) fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, budget: UNPACKED_BYTES_MAX }
+        Self { rest: bytes, decoded_bytes_left: UNPACKED_BYTES_MAX }
     }
 
     /// How many bytes are left.
@@ -275,7 +275,7 @@ impl<'a> Unpacker<'a> {
 
     /// Reads one write, relative to `expected`. `last_key` is the key of the preceding cell, and is updated.
     fn write(&mut self, mut expected: Expected, last_key: &mut Option<Key>) -> Option<Write> {
-        self.budget = self.budget.checked_sub(WRITE_OVERHEAD_BYTES)?;
+        self.decoded_bytes_left = self.decoded_bytes_left.checked_sub(WRITE_OVERHEAD_BYTES)?;
         let flags = self.byte()?;
         if flags & HAS_WRITER != 0 {
             let epoch = Epoch(self.number()?.try_into().ok()?);
@@ -305,7 +305,7 @@ impl<'a> Unpacker<'a> {
             if flags & HAS_VALUE == 0 { Content::Tombstone } else { Content::from(self.string()?) };
         let seen = if flags & HAS_SEEN == 0 { Seen::default() } else { self.seen()? };
         let cell = CellWrite { key, field, content, seen };
-        self.budget = self.budget.checked_sub(cell.bytes())?;
+        self.decoded_bytes_left = self.decoded_bytes_left.checked_sub(cell.bytes())?;
         Some(cell)
     }
 }

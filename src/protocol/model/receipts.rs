@@ -63,7 +63,7 @@ impl Receipts {
     }
 
     /// Returns a function that tells when a dot arrived, or `None` if no time was recorded for it.
-    pub(crate) fn times(&mut self) -> impl Fn(ShardId, Dot) -> Option<Duration> + '_ {
+    pub(crate) fn arrival_lookup(&mut self) -> impl Fn(ShardId, Dot) -> Option<Duration> + '_ {
         self.sort();
         let entries = &self.entries;
         move |shard, Dot { origin, seq }| {
@@ -137,7 +137,7 @@ mod tests {
         receipts.record(SHARD, &vector, Duration::from_secs(3));
         receipts.add(ShardId(1), dot(2), Duration::from_secs(4));
         receipts.add(ShardId(1), dot(2), Duration::from_secs(5));
-        let time = receipts.times();
+        let time = receipts.arrival_lookup();
         let seconds = |shard| [1, 2, 3, 4, 5].map(|seq| Some(time(shard, dot(seq))?.as_secs()));
         assert_eq!(seconds(SHARD), [Some(3), Some(3), Some(1), Some(3), None]);
         assert_eq!(seconds(ShardId(1)), [None, Some(4), None, None, None]);
@@ -149,7 +149,7 @@ mod tests {
         let (mut receipts, arrival) = (Receipts::new(64), |seq| Duration::from_micros(10 * seq));
         (1..=1_000).for_each(|seq| receipts.add(SHARD, dot(seq), arrival(seq)));
         assert!(receipts.entries.len() <= 64);
-        let time = receipts.times();
+        let time = receipts.arrival_lookup();
         for seq in 1..=1_000 {
             let late = time(SHARD, dot(seq)).unwrap().checked_sub(arrival(seq)).unwrap();
             assert!(late < Duration::from_micros(400), "{seq}: {late:?}");

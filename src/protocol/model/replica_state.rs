@@ -65,7 +65,7 @@ pub(crate) enum Freshness {
 
 /// Why a replica's copy is known to lack much of the data. Each message completes a sentence after "because".
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Gap {
+pub(crate) enum MissingData {
     /// The replica is catching up or resyncing now.
     #[error("it is still syncing from its peers")]
     Syncing,
@@ -150,7 +150,7 @@ impl ReplicaState {
     }
 
     /// What a read waits for, if anything.
-    pub(crate) fn wait(self) -> Option<Wait> {
+    pub(crate) fn read_wait_reason(self) -> Option<Wait> {
         match self.admit(Need::Value) {
             ServiceState::Wait(wait) => Some(wait),
             _ => None,

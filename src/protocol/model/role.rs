@@ -77,7 +77,7 @@ const LIST_FIELD_BYTES: usize = 1 + 8 + ORIGIN_BYTES + 4;
 const SET_HEADER_BYTES: usize = 1 + 2;
 
 /// The bytes of the sum with which a count's value begins.
-const SUM_BYTES: usize = 8;
+const TOTAL_BYTES: usize = 8;
 
 /// Flipping this bit makes signed numbers sort in numerical order as unsigned bytes.
 const SIGN_BIT: u64 = 1 << 63;
@@ -136,7 +136,7 @@ impl Role {
             }
             (Some(&COUNT), COUNT_FIELD_BYTES) => Self::Count,
             (Some(&HASH), _) => Self::Hash,
-            (Some(&SET), _) if member(field).is_some() => Self::Set,
+            (Some(&SET), _) if split_set_field(field).is_some() => Self::Set,
             (Some(&LIST), LIST_FIELD_BYTES) => Self::List,
             (Some(&SORTED), _) => Self::Sorted,
             _ => Self::Other,
@@ -172,7 +172,7 @@ impl Role {
 const INLINE_BYTES_MAX: usize = 64;
 
 /// The bytes of a field, built for a lookup. Unlike a `Field`, it needs no allocation for up to `INLINE_BYTES_MAX`.
-pub(crate) struct FieldNameBuf {
+pub(crate) struct FieldBuf {
     /// Holds the bytes if they fit.
     short: [u8; INLINE_BYTES_MAX],
     length: usize,
@@ -180,7 +180,7 @@ pub(crate) struct FieldNameBuf {
     long: Vec<u8>,
 }
 
-impl FieldNameBuf {
+impl FieldBuf {
     /// Concatenates the role's byte and the parts.
     #[inline(always)]
     fn from_parts<const N: usize>(role: u8, parts: [&[u8]; N]) -> Self {
@@ -212,15 +212,15 @@ impl FieldNameBuf {
 }
 
 fn field_from_parts<const N: usize>(role: u8, parts: [&[u8]; N]) -> Field {
-    FieldNameBuf::from_parts(role, parts).field()
+    FieldBuf::from_parts(role, parts).field()
 }
 
 /// The bytes of the field that holds a key's deadline.
-pub(crate) const DEADLINE_NAME: [u8; 1] = [DEADLINE];
+pub(crate) const DEADLINE_FIELD_BYTES: [u8; 1] = [DEADLINE];
 
 /// The field with the deadline.
 pub(crate) fn deadline_field() -> Field {
-    Field::new(&DEADLINE_NAME)
+    Field::new(&DEADLINE_FIELD_BYTES)
 }
 
 /// The deadline of a *blank* end marker, which supersedes nothing, and only records when its key was recreated.
@@ -238,7 +238,7 @@ pub(crate) fn clears_stored_cells(field: &Field) -> bool {
 
 /// Whether a write to this field also supersedes older cells that the writer had never received. That is true of the
 /// whole-key cell and of an end marker, but not of a blank one.
-pub(crate) fn covers_older_cells(field: &Field) -> bool {
+pub(crate) fn supersedes_older_cells(field: &Field) -> bool {
     field.is_whole_key()
         || clears_stored_cells(field) && end_marker_deadline(field) != BLANK_END_DEADLINE
 }
@@ -257,12 +257,12 @@ pub(crate) fn end_marker_deadline(field: &[u8]) -> WallTime {
 /// Returns the field of an origin's count.
 #[inline]
 pub(crate) fn count_field(origin: Origin) -> Field {
-    Field::new(&count_name(origin))
+    Field::new(&count_field_bytes(origin))
 }
 
 /// Like `count_field`, as bytes for a lookup.
 #[inline]
-pub(crate) fn count_name(origin: Origin) -> [u8; 1 + ORIGIN_BYTES] {
+pub(crate) fn count_field_bytes(origin: Origin) -> [u8; 1 + ORIGIN_BYTES] {
     let mut name = [COUNT; 1 + ORIGIN_BYTES];
     name[1..].copy_from_slice(&origin.0.to_be_bytes());
     name
@@ -286,22 +286,22 @@ pub(crate) fn is_filler(cell: &CellWrite) -> bool {
 
 /// The field of a hash with this name.
 pub(crate) fn hash_field(name: &[u8]) -> Field {
-    hash_name(name).field()
+    hash_field_buf(name).field()
 }
 
 /// Like `hash_field`, for a lookup.
-pub(crate) fn hash_name(name: &[u8]) -> FieldNameBuf {
-    FieldNameBuf::from_parts(HASH, [name])
+pub(crate) fn hash_field_buf(name: &[u8]) -> FieldBuf {
+    FieldBuf::from_parts(HASH, [name])
 }
 
 /// Returns the field of a sorted set's member.
 pub(crate) fn sorted_field(member: &[u8]) -> Field {
-    sorted_name(member).field()
+    sorted_field_buf(member).field()
 }
 
 /// Like `sorted_field`, for a lookup.
-pub(crate) fn sorted_name(member: &[u8]) -> FieldNameBuf {
-    FieldNameBuf::from_parts(SORTED, [member])
+pub(crate) fn sorted_field_buf(member: &[u8]) -> FieldBuf {
+    FieldBuf::from_parts(SORTED, [member])
 }
 
 /// Returns a hash's or sorted set's field without its role byte: the hash field's name, or the member.
@@ -311,13 +311,13 @@ pub(crate) fn name(field: &[u8]) -> &[u8] {
 
 /// Returns the field of a set member, as added by `origin`. No member is longer than [`NAME_BYTES_MAX`].
 pub(crate) fn set_field(member: &[u8], origin: Origin) -> Field {
-    set_name(member, origin).field()
+    set_field_buf(member, origin).field()
 }
 
 /// Like `set_field`, for a lookup.
-pub(crate) fn set_name(member: &[u8], origin: Origin) -> FieldNameBuf {
+pub(crate) fn set_field_buf(member: &[u8], origin: Origin) -> FieldBuf {
     let length = u16::try_from(member.len()).unwrap_or(u16::MAX);
-    FieldNameBuf::from_parts(SET, [&length.to_be_bytes(), member, &origin.0.to_be_bytes()])
+    FieldBuf::from_parts(SET, [&length.to_be_bytes(), member, &origin.0.to_be_bytes()])
 }
 
 /// Returns the common prefix of a set member's fields. Each field is this prefix followed by an origin.
@@ -344,7 +344,7 @@ pub(crate) fn has_set_prefix(field: &[u8], prefix: &[u8]) -> bool {
 
 /// Decodes a set's field into the member and the origin that added it. Returns `None` if the field is malformed.
 #[inline]
-pub(crate) fn member(field: &[u8]) -> Option<(&[u8], Origin)> {
+pub(crate) fn split_set_field(field: &[u8]) -> Option<(&[u8], Origin)> {
     let (length, rest) = field.get(1..)?.split_first_chunk::<2>()?;
     let length = usize::from(u16::from_be_bytes(*length));
     let (member, origin) = rest.split_at_checked(length)?;
@@ -359,7 +359,7 @@ pub(crate) fn list_field(position: ListPosition) -> Field {
 }
 
 /// Decodes the position from a list element's field.
-pub(crate) fn place(field: &[u8]) -> Option<ListPosition> {
+pub(crate) fn list_position(field: &[u8]) -> Option<ListPosition> {
     let (number, rest) = field.get(1..)?.split_first_chunk::<8>()?;
     let (origin, rest) = rest.split_first_chunk::<ORIGIN_BYTES>()?;
     Some(ListPosition {
@@ -383,11 +383,11 @@ pub(crate) fn deadline(value: &[u8]) -> u64 {
 const START_STAMP_BYTES: usize = 20;
 
 /// Encodes a count's sum and start stamp. Without a start stamp, the count starts at its cell's stamp.
-pub(crate) fn count_value(sum: i64, start: Option<Stamp>) -> Content {
-    let mut bytes = [0; SUM_BYTES + START_STAMP_BYTES];
-    let (sum_bytes, stamp_bytes) = bytes.split_at_mut(SUM_BYTES);
-    sum_bytes.copy_from_slice(&sum.to_be_bytes());
-    let Some(start) = start else { return Content::from(&*sum_bytes) };
+pub(crate) fn count_value(total: i64, start: Option<Stamp>) -> Content {
+    let mut bytes = [0; TOTAL_BYTES + START_STAMP_BYTES];
+    let (total_bytes, stamp_bytes) = bytes.split_at_mut(TOTAL_BYTES);
+    total_bytes.copy_from_slice(&total.to_be_bytes());
+    let Some(start) = start else { return Content::from(&*total_bytes) };
     stamp_bytes[..4].copy_from_slice(&start.epoch.0.to_be_bytes());
     stamp_bytes[4..12].copy_from_slice(&start.lamport.0.to_be_bytes());
     stamp_bytes[12..].copy_from_slice(&start.origin.0.to_be_bytes());
@@ -395,8 +395,8 @@ pub(crate) fn count_value(sum: i64, start: Option<Stamp>) -> Content {
 }
 
 /// The sum in the bytes of a count.
-pub(crate) fn count_sum(value: &[u8]) -> i64 {
-    value.first_chunk::<SUM_BYTES>().map_or(0, |sum| i64::from_be_bytes(*sum))
+pub(crate) fn count_total(value: &[u8]) -> i64 {
+    value.first_chunk::<TOTAL_BYTES>().map_or(0, |total| i64::from_be_bytes(*total))
 }
 
 /// Returns the role of a cell. It is `Other` for a whole-key cell and for the cells of reserved keys.
@@ -409,7 +409,7 @@ pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
 /// content. For a count that is its start stamp, and for any other cell its own stamp. Despite the name, this is
 /// unrelated to `VersionVector::floor`.
 #[inline]
-pub(crate) fn floor(role: Role, stamp: Stamp, content: &Content) -> Stamp {
+pub(crate) fn superseding_threshold(role: Role, stamp: Stamp, content: &Content) -> Stamp {
     match (role, content) {
         (Role::Count, Content::Value(value)) => count_start(value, stamp),
         _ => stamp,
@@ -418,7 +418,7 @@ pub(crate) fn floor(role: Role, stamp: Stamp, content: &Content) -> Stamp {
 
 /// Returns a count's start stamp. It is `cell_stamp`, the stamp of the count's cell, unless `value` has a lower one.
 pub(crate) fn count_start(value: &[u8], cell_stamp: Stamp) -> Stamp {
-    let stamp_bytes = value.get(SUM_BYTES..).filter(|rest| rest.len() == START_STAMP_BYTES);
+    let stamp_bytes = value.get(TOTAL_BYTES..).filter(|rest| rest.len() == START_STAMP_BYTES);
     let start = stamp_bytes.and_then(|rest| {
         let (epoch, rest) = rest.split_first_chunk::<4>()?;
         let (lamport, rest) = rest.split_first_chunk::<8>()?;
@@ -434,15 +434,15 @@ pub(crate) fn count_start(value: &[u8], cell_stamp: Stamp) -> Stamp {
 /// If `cell` is a count, removes its start stamp, so that it starts at the stamp of the write that carries it.
 pub(crate) fn restart_count(cell: &mut CellWrite) {
     if let Some(value) = cell.content.value().filter(|_| is_count(cell)) {
-        cell.content = count_value(count_sum(value), None);
+        cell.content = count_value(count_total(value), None);
     }
 }
 
 /// Whether a count has no start stamp. It then begins with its own write, and is treated as having no earlier version,
 /// which a join relies on. A count that a restore or an applied orphan has written anew may lack a start stamp too,
 /// although its sum includes earlier increments.
-pub(crate) fn is_first_count(content: &Content) -> bool {
-    content.value().is_some_and(|value| value.len() == SUM_BYTES)
+pub(crate) fn lacks_start_stamp(content: &Content) -> bool {
+    content.value().is_some_and(|value| value.len() == TOTAL_BYTES)
 }
 
 /// Encodes a score. Adding 0.0 turns negative zero into zero.
@@ -464,18 +464,18 @@ pub(crate) fn score(value: &[u8]) -> f64 {
 ///
 /// `count_start` needs no special case. It reads the tag as the highest possible epoch, finds that start stamp above
 /// the cell's stamp, and returns the cell's stamp.
-pub(crate) fn merged_count(sum: i64, latest: Option<Stamp>) -> Content {
+pub(crate) fn merged_count_value(total: i64, latest: Option<Stamp>) -> Content {
     let packed = latest.map_or(0, |stamp| {
         u128::from(stamp.epoch.0) << 96
             | u128::from(stamp.lamport.0) << 32
             | u128::from(stamp.origin.0 >> 32)
     });
-    Content::from([&sum.to_be_bytes()[..], &MERGED_COUNT_TAG, &packed.to_be_bytes()].concat())
+    Content::from([&total.to_be_bytes()[..], &MERGED_COUNT_TAG, &packed.to_be_bytes()].concat())
 }
 
 /// Decodes the stamp of the latest increment from a merged count. Returns `None` for any other value.
 fn merged_stamp(content: &Content) -> Option<Stamp> {
-    let packed = content.value()?.get(SUM_BYTES..)?.strip_prefix(&MERGED_COUNT_TAG)?;
+    let packed = content.value()?.get(TOTAL_BYTES..)?.strip_prefix(&MERGED_COUNT_TAG)?;
     let packed = u128::from_be_bytes(packed.try_into().ok()?);
     let (epoch, lamport) = (Epoch((packed >> 96) as u32), Lamport((packed >> 32) as u64));
     let origin = Origin((packed as u64) << 32);
@@ -504,13 +504,13 @@ pub(crate) fn is_count(cell: &CellWrite) -> bool {
 }
 
 /// Whether a cell is a count that a fold has merged.
-pub(crate) fn is_merged(cell: &CellWrite) -> bool {
+pub(crate) fn is_merged_count_cell(cell: &CellWrite) -> bool {
     is_count(cell) && is_merged_count(&cell.content)
 }
 
 /// Returns the origin in the field of a count or a set member: the one that incremented or added. Returns `None` for
 /// other roles.
-pub(crate) fn owner(key: &Key, field: &[u8]) -> Option<Origin> {
+pub(crate) fn origin_in_field(key: &Key, field: &[u8]) -> Option<Origin> {
     let bytes =
         field.last_chunk().filter(|_| matches!(role_of(key, field), Role::Count | Role::Set))?;
     Some(Origin(u64::from_be_bytes(*bytes)))
@@ -528,13 +528,13 @@ mod tests {
         let fields = numbers.map(|number| list_field(position(number, 2)));
         assert!(fields.is_sorted());
         for (number, field) in numbers.into_iter().zip(&fields) {
-            assert_eq!(place(field.as_bytes()), Some(position(number, 2)));
+            assert_eq!(list_position(field.as_bytes()), Some(position(number, 2)));
             assert_eq!(Role::of(field.as_bytes()), Role::List);
         }
         let field = set_field(b"", Origin(3));
-        assert_eq!(member(field.as_bytes()), Some((&b""[..], Origin(3))));
+        assert_eq!(split_set_field(field.as_bytes()), Some((&b""[..], Origin(3))));
         let field = set_field(b"xyz", Origin(u64::MAX));
-        assert_eq!(member(field.as_bytes()), Some((&b"xyz"[..], Origin(u64::MAX))));
+        assert_eq!(split_set_field(field.as_bytes()), Some((&b"xyz"[..], Origin(u64::MAX))));
         assert_eq!(Role::of(field.as_bytes()), Role::Set);
         assert_eq!(Role::of(hash_field(b"").as_bytes()), Role::Hash);
         assert_eq!(Role::of(deadline_field().as_bytes()), Role::Deadline);
@@ -550,7 +550,7 @@ mod tests {
             |lamport| Stamp { epoch: Epoch(1), lamport: Lamport(lamport), origin: Origin(2) };
         let count = count_value(-5, Some(stamp(8)));
         let value = count.value().unwrap();
-        assert_eq!((count_sum(value), count_start(value, stamp(9))), (-5, stamp(8)));
+        assert_eq!((count_total(value), count_start(value, stamp(9))), (-5, stamp(8)));
         assert_eq!(count_start(value, stamp(7)), stamp(7));
         assert_eq!(count_start(count_value(1, None).value().unwrap(), stamp(7)), stamp(7));
     }

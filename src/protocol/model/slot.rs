@@ -36,6 +36,6 @@ mod tests {
         for key in ["x{}{a}", "x{a", "}a{"] {
             assert_eq!(slot_of(key.as_bytes()), CRC16.checksum(key.as_bytes()) % 16_384);
         }
-        assert!(Database::all().all(|it| slot_of(&it.stored(b"foo")) == 12_182));
+        assert!(Database::all().all(|it| slot_of(&it.stored_key(b"foo")) == 12_182));
     }
 }

@@ -335,7 +335,7 @@ impl VersionVector {
     }
 
     /// Forgets all that is held of `origin`.
-    pub(crate) fn forget(&mut self, origin: Origin) {
+    pub(crate) fn remove_origin(&mut self, origin: Origin) {
         if let Some(held) = self.origins.remove(&origin) {
             self.ranges -= held.ranges.len();
         }
@@ -398,7 +398,7 @@ impl VersionVector {
         let mut copy = self.clone();
         // After a resync, the vector may again list origins that a fold had dropped, and then have more origins than a
         // peer accepts. Leave out the surplus.
-        self.origins.keys().skip(ORIGINS_MAX).for_each(|origin| copy.forget(*origin));
+        self.origins.keys().skip(ORIGINS_MAX).for_each(|origin| copy.remove_origin(*origin));
         if copy.ranges <= RANGES_MAX {
             return copy;
         }
@@ -465,8 +465,8 @@ impl VersionVector {
             .zip_by_origin(other)
             .map(|(origin, ours, theirs)| (origin, ours.intersection(theirs)));
         let origins: BTreeMap<_, _> = both.filter(|(_, both)| !both.is_empty()).collect();
-        let ranges = origins.values().map(|both| both.ranges.len()).sum();
-        Self { origins, ranges }
+        let range_count = origins.values().map(|both| both.ranges.len()).sum();
+        Self { origins, ranges: range_count }
     }
 
     /// Whether this vector contains every dot of `other`.
@@ -571,8 +571,8 @@ impl<'de> Deserialize<'de> for VersionVector {
             origins: BTreeMap<Origin, Intervals>,
         }
         let origins = Wire::deserialize(deserializer)?.origins;
-        let ranges = origins.values().map(|held| held.ranges.len()).sum();
-        let vector = Self { origins, ranges };
+        let range_count = origins.values().map(|held| held.ranges.len()).sum();
+        let vector = Self { origins, ranges: range_count };
         if vector.len() > ORIGINS_MAX || vector.origins.values().any(Intervals::is_empty) {
             return Err(D::Error::custom("too many origins, or one without writes"));
         }

@@ -22,8 +22,8 @@ use serde::{Deserialize, de};
 use twox_hash::XxHash3_64;
 
 use super::{
-    Between, Cut, Ends, Groups, Link, LinkChange, NodeRange, Nodes, Override, Partition, Ports,
-    Profile, ProfileError,
+    Cut, Groups, Link, LinkChange, LinkSelector, NodeRange, Nodes, Override, Partition, Ports,
+    Profile, ProfileError, Separation,
 };
 use crate::msgpack;
 
@@ -237,8 +237,8 @@ impl ProfileValidator<'_> {
         let mut addresses = BTreeMap::new();
         for (number, address) in texts {
             let key = format!("addresses.{number}");
-            let known = number.parse().ok().filter(|number| *number < NODES_MAX);
-            let Some(number) = known else {
+            let valid_number = number.parse().ok().filter(|number| *number < NODES_MAX);
+            let Some(number) = valid_number else {
                 let problem = format!("must be the number of a node, from 0 to {}", NODES_MAX - 1);
                 return Err(self.error(key, problem));
             };
@@ -284,11 +284,15 @@ impl ProfileValidator<'_> {
                 (Some(range), _) => ranges.push(range),
                 (None, Some(group)) => ranges.extend_from_slice(&group.0),
                 (None, None) => {
-                    let known: Vec<&str> = groups.keys().map(String::as_str).collect();
+                    let group_names: Vec<&str> = groups.keys().map(String::as_str).collect();
                     let problem = format!(
                         "{selector:?} names no nodes; allowed: 3, \"0-4\", \"5-\", \"even\", \"odd\", \
                          \"*\", or a group (here: {})",
-                        if known.is_empty() { "none".to_owned() } else { known.join(", ") }
+                        if group_names.is_empty() {
+                            "none".to_owned()
+                        } else {
+                            group_names.join(", ")
+                        }
                     );
                     return Err(self.error(key, problem));
                 }
@@ -297,12 +301,12 @@ impl ProfileValidator<'_> {
         Ok(Nodes(ranges))
     }
 
-    fn edge(&self, pair: &[NodesText], groups: &Groups) -> Result<Ends, ProfileError> {
+    fn edge(&self, pair: &[NodesText], groups: &Groups) -> Result<LinkSelector, ProfileError> {
         let [from, to] = pair else {
             return Err(self.error("edges", "each edge is a pair, as in [[0, 1], [1, \"2-4\"]]"));
         };
         let nodes = |text| self.resolve_nodes("edges", text, groups);
-        Ok(Ends { from: nodes(from)?, to: nodes(to)?, one_way: false })
+        Ok(LinkSelector { from: nodes(from)?, to: nodes(to)?, one_way: false })
     }
 
     fn default_link(&self, text: &LinkText) -> Result<Link, ProfileError> {
@@ -373,7 +377,7 @@ impl ProfileValidator<'_> {
         groups: &Groups,
     ) -> Result<Override, ProfileError> {
         let table = format!("link[{index}]");
-        let ends = Ends {
+        let links = LinkSelector {
             from: self.resolve_nodes(&format!("{table}.from"), &text.from, groups)?,
             to: self.resolve_nodes(&format!("{table}.to"), &text.to, groups)?,
             one_way: text.one_way,
@@ -387,7 +391,7 @@ impl ProfileValidator<'_> {
             bandwidth: text.bandwidth,
             queue: text.queue,
         };
-        Ok(Override { ends, change: self.link_change(&table, &link)? })
+        Ok(Override { links, change: self.link_change(&table, &link)? })
     }
 
     fn partition(
@@ -397,15 +401,15 @@ impl ProfileValidator<'_> {
         groups: &Groups,
     ) -> Result<Partition, ProfileError> {
         let table = format!("partition[{index}]");
-        let cut = self.cut(&table, &text)?;
-        let between = match (&text.groups, &text.from, &text.to) {
-            (Some(sides), None, None) if sides.len() >= 2 && !text.one_way => Between::Groups(
+        let schedule = self.schedule(&table, &text)?;
+        let separation = match (&text.groups, &text.from, &text.to) {
+            (Some(sides), None, None) if sides.len() >= 2 && !text.one_way => Separation::Groups(
                 sides
                     .iter()
                     .map(|side| self.resolve_nodes(&format!("{table}.groups"), side, groups))
                     .collect::<Result<_, _>>()?,
             ),
-            (None, Some(from), Some(to)) => Between::Ends(Ends {
+            (None, Some(from), Some(to)) => Separation::Links(LinkSelector {
                 from: self.resolve_nodes(&format!("{table}.from"), from, groups)?,
                 to: self.resolve_nodes(&format!("{table}.to"), to, groups)?,
                 one_way: text.one_way,
@@ -416,11 +420,11 @@ impl ProfileValidator<'_> {
                 return Err(self.error(table, problem));
             }
         };
-        Ok(Partition { between, cut })
+        Ok(Partition { separation, schedule })
     }
 
     /// Converts a partition's schedule: when it starts, how long it lasts, and how often it repeats.
-    fn cut(&self, table: &str, text: &PartitionText) -> Result<Cut, ProfileError> {
+    fn schedule(&self, table: &str, text: &PartitionText) -> Result<Cut, ProfileError> {
         let start = text.start.0;
         let length = match (text.end, text.length) {
             (Some(Time(end)), None) => end.checked_sub(start).unwrap_or_default(),
@@ -580,7 +584,7 @@ impl<'de> Deserialize<'de> for NodesText {
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<NodesText, A::Error> {
                 let mut selectors = Vec::new();
-                while let Some(selector) = list.next_element::<OneNode>()? {
+                while let Some(selector) = list.next_element::<NodeSelector>()? {
                     selectors.push(selector.0);
                 }
                 Ok(NodesText(selectors))
@@ -592,9 +596,9 @@ impl<'de> Deserialize<'de> for NodesText {
 }
 
 /// One element of a list of nodes: a number or a string, but not another list.
-struct OneNode(String);
+struct NodeSelector(String);
 
-impl<'de> Deserialize<'de> for OneNode {
+impl<'de> Deserialize<'de> for NodeSelector {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged, expecting = "a node's number, or a set of nodes in quotes")]

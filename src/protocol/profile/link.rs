@@ -208,7 +208,7 @@ impl LinkState {
         if link.is_cut(now) {
             return Fate::Drop(DropReason::Cut);
         }
-        let sent = match link.bandwidth {
+        let sent_at = match link.bandwidth {
             None => now,
             Some(bandwidth) => {
                 let transmit_at = self.free_at.max(now);
@@ -222,7 +222,7 @@ impl LinkState {
         if happens(link.loss, rng) {
             return Fate::Drop(DropReason::Loss);
         }
-        let arrival = sent.saturating_add(travel_time(link, rng));
+        let arrival = sent_at.saturating_add(travel_time(link, rng));
         let arrival = if happens(link.reorder, rng) {
             // Only this packet is delayed. Later packets do not wait for it.
             let latency = link.latency.max(REORDER_LATENCY_MIN);

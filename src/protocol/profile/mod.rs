@@ -98,7 +98,7 @@ pub struct Profile {
     overrides: Vec<Override>,
     partitions: Vec<Partition>,
     /// The gossip topology; empty for a full mesh.
-    edges: Vec<Ends>,
+    edges: Vec<LinkSelector>,
     /// The bandwidth that all links share, in bytes per second.
     pub(crate) medium: Option<std::num::NonZeroU64>,
     /// The nodes that are behind an access point, if only these use `medium`. With `None`, every packet between any two
@@ -159,13 +159,13 @@ enum NodeRange {
 /// Links that differ from the default: `change` lists what differs.
 #[derive(Clone, Debug)]
 struct Override {
-    ends: Ends,
+    links: LinkSelector,
     change: LinkChange,
 }
 
 /// Selects the links between two sets of nodes.
 #[derive(Clone, Debug)]
-struct Ends {
+struct LinkSelector {
     from: Nodes,
     to: Nodes,
     one_way: bool,
@@ -186,15 +186,15 @@ struct LinkChange {
 /// A `[[partition]]` table: which links are cut, and when.
 #[derive(Clone, Debug)]
 struct Partition {
-    between: Between,
-    cut: Cut,
+    separation: Separation,
+    schedule: Cut,
 }
 
 /// The nodes that a partition separates.
 #[derive(Clone, Debug)]
-enum Between {
+enum Separation {
     Groups(Vec<Nodes>),
-    Ends(Ends),
+    Links(LinkSelector),
 }
 
 impl Profile {
@@ -247,7 +247,7 @@ impl Profile {
 
     /// Returns the schedule of each partition.
     pub(crate) fn cuts(&self) -> impl Iterator<Item = Cut> {
-        self.partitions.iter().map(|partition| partition.cut)
+        self.partitions.iter().map(|partition| partition.schedule)
     }
 
     /// When links are cut for the first time, if ever.
@@ -273,11 +273,11 @@ impl Profile {
     /// share one value.
     pub fn link(&self, from: usize, to: usize) -> Arc<Link> {
         let mut link = None;
-        for rule in self.overrides.iter().filter(|rule| rule.ends.contains(from, to)) {
+        for rule in self.overrides.iter().filter(|rule| rule.links.contains(from, to)) {
             rule.change.apply(link.get_or_insert_with(|| (*self.default).clone()));
         }
-        for partition in self.partitions.iter().filter(|it| it.between.separates(from, to)) {
-            link.get_or_insert_with(|| (*self.default).clone()).cuts.push(partition.cut);
+        for partition in self.partitions.iter().filter(|it| it.separation.separates(from, to)) {
+            link.get_or_insert_with(|| (*self.default).clone()).cuts.push(partition.schedule);
         }
         link.map_or_else(|| Arc::clone(&self.default), Arc::new)
     }
@@ -303,18 +303,18 @@ impl Profile {
     }
 
     /// Returns a new rate limiter for all packets that `node` sends, if its send rate is limited.
-    pub(crate) fn port(&self, node: usize) -> Option<LinkState> {
+    pub(crate) fn uplink_limiter(&self, node: usize) -> Option<LinkState> {
         self.ports.rate(node).map(|rate| LinkState::rate_limiter(rate, self.default.queue))
     }
 
     /// Returns the highest node number that an edge, link, send rate or partition names.
     pub(crate) fn highest_node(&self) -> Option<usize> {
-        let in_partitions = self.partitions.iter().map(|partition| match &partition.between {
-            Between::Groups(groups) => groups.iter().filter_map(Nodes::highest_node).max(),
-            Between::Ends(ends) => ends.highest_node(),
+        let in_partitions = self.partitions.iter().map(|partition| match &partition.separation {
+            Separation::Groups(groups) => groups.iter().filter_map(Nodes::highest_node).max(),
+            Separation::Links(ends) => ends.highest_node(),
         });
-        let ends = self.overrides.iter().map(|it| &it.ends).chain(&self.edges);
-        ends.map(Ends::highest_node)
+        let ends = self.overrides.iter().map(|it| &it.links).chain(&self.edges);
+        ends.map(LinkSelector::highest_node)
             .chain(in_partitions)
             .chain([self.ports.highest_node()])
             .max()?
@@ -332,10 +332,10 @@ impl Profile {
             .iter()
             .map(|partition| {
                 partition
-                    .cut
+                    .schedule
                     .every
                     .is_none()
-                    .then(|| partition.cut.start.saturating_add(partition.cut.length))
+                    .then(|| partition.schedule.start.saturating_add(partition.schedule.length))
             })
             .try_fold(Duration::ZERO, |latest, end| Some(latest.max(end?)))
     }
@@ -361,7 +361,7 @@ impl Nodes {
     }
 }
 
-impl Ends {
+impl LinkSelector {
     fn highest_node(&self) -> Option<usize> {
         self.from.highest_node().max(self.to.highest_node())
     }
@@ -374,10 +374,10 @@ impl Ends {
     }
 }
 
-impl Between {
+impl Separation {
     fn separates(&self, from: usize, to: usize) -> bool {
         match self {
-            Self::Ends(ends) => ends.contains(from, to),
+            Self::Links(ends) => ends.contains(from, to),
             Self::Groups(groups) => {
                 let grouped = |node| groups.iter().any(|group| group.contains(node));
                 let together =

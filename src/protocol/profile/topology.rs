@@ -60,7 +60,7 @@ impl Topology {
     }
 
     /// How many children a node has, if this is a tree.
-    pub(crate) fn branches(self) -> Option<usize> {
+    pub(crate) fn child_count(self) -> Option<usize> {
         match self {
             Self::Tree => Some(2),
             Self::Tree3 => Some(3),
@@ -85,7 +85,7 @@ impl Topology {
             }
             Self::Tree | Self::Tree3 | Self::Tree4 => {
                 // Nodes are numbered level by level, as in a heap, so this tests whether `low` is the parent.
-                self.branches().is_some_and(|children| low == (high - 1) / children)
+                self.child_count().is_some_and(|children| low == (high - 1) / children)
             }
             Self::Profile => profile.edges.iter().any(|ends| ends.contains(low, high)),
         };

@@ -9,10 +9,10 @@
 //! The shard may delay pushes in order to batch them. So `write_locally`, `queue` and `evict` first call
 //! `restore_held_pushes`, which moves the delayed pushes back into the output, where a new write's push can join them.
 //!
-//! `write_locally` and `evict` also set `is_unsettled`. `Shard::finish` then calls `settle`, which does the work that
+//! `write_locally` and `evict` also set `needs_follow_up`. `Shard::finish` then calls `settle`, which does the work that
 //! follows a write: for example, it schedules tombstone collection and expiry, and wakes blocked clients.
 //!
-//! `Shard::restore`, which writes the keys of a backup, neither moves the delayed pushes back nor sets `is_unsettled`.
+//! `Shard::restore`, which writes the keys of a backup, neither moves the delayed pushes back nor sets `needs_follow_up`.
 //! It sets the output's next wake time itself.
 
 use std::collections::VecDeque;
@@ -27,7 +27,7 @@ use crate::protocol::lifecycle::sweep::Sweep;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::time::{Time, WallTime};
-use crate::protocol::order::{self, Access, Path, Place};
+use crate::protocol::order::{self, Access, ExecutionSite, Path};
 use crate::protocol::state::why::Why;
 use crate::protocol::store::Cursor;
 use crate::protocol::store::flushed::is_marks_key;
@@ -47,7 +47,7 @@ impl Shard {
     }
 
     /// Submits a task. Returns its outcome, or `None` if the outcome comes later. It then appears in
-    /// [`Self::answered`], under the submission's token.
+    /// [`Self::answered_token`], under the submission's token.
     #[inline]
     pub(crate) fn submit(
         &mut self,
@@ -58,15 +58,15 @@ impl Shard {
         let Submission { token, task, moment, accepts_stale, ticket, .. } = submission;
         self.state.set_now(now);
         // A halted replica serves no task, not even a stale read. It refuses them as if it had no quorum.
-        if self.halted().is_some() {
+        if self.halt_reason().is_some() {
             return Some(Outcome::failed(Refusal::NoQuorum));
         }
         // The task's wall time may show that the clock was set, or that the machine has slept.
-        self.check_time(now, moment.wall, output);
+        self.check_request_time(now, moment.wall, output);
         // A task with a ticket may have been sent to another replica before. Only the log knows whether that attempt
         // was applied, so the task is never executed locally.
-        let place = ticket.map_or(self.replica_state().service.into(), |_| Place::Logged);
-        match (order::path(Access::of(task), accepts_stale, place), &task.step) {
+        let site = ticket.map_or(self.replica_state().service.into(), |_| ExecutionSite::Queueing);
+        match (order::path(Access::of(task), accepts_stale, site), &task.step) {
             (Path::Read, _) => {
                 let wall = self.expiry.evaluation_time(&self.state, moment.wall);
                 Some(task.read_store(self.store(), Moment { wall, ..moment }).into())
@@ -84,7 +84,9 @@ impl Shard {
             (Path::Queue | Path::Route, _) => {
                 self.queue(now, submission, output);
                 // The task may have been answered at once.
-                let (_, outcome) = self.answered().pop_if(|(answered, _)| *answered == token)?;
+                let (_, outcome) = self
+                    .completed_outcomes()
+                    .pop_if(|(answered_token, _)| *answered_token == token)?;
                 Some(self.with_advice(outcome))
             }
         }
@@ -118,8 +120,8 @@ impl Shard {
         write: impl FnOnce(&mut WritePath<'_>, &mut Output) -> Outcome,
     ) -> Outcome {
         self.gossip.restore_held_pushes(output);
-        self.state.tick(now);
-        self.is_unsettled = true;
+        self.state.advance_to_physical_time(now);
+        self.needs_follow_up = true;
         let outcome = write(&mut self.writer(), output);
         self.with_advice(outcome)
     }
@@ -129,18 +131,24 @@ impl Shard {
         let Submission { token, task, ticket, .. } = submission;
         self.gossip.restore_held_pushes(output);
         if let Step::Wait(wait) = &task.step {
-            self.waiters.add(now, token, task.context.database, wait, self.strong.answered());
+            self.waiters.add(
+                now,
+                token,
+                task.context.database,
+                wait,
+                self.strong.completed_outcomes(),
+            );
         } else if task.step.has_script()
             && task.step.is_write()
-            && let Some(conflict) = self.roster.script_conflict(self.wire_level())
+            && let Some(conflict) = self.roster.script_dialect_conflict(self.wire_level())
         {
             // Two members' builds might compute different results for this script, so do not run it. A task with a
             // ticket may be a retry, whose first attempt another replica has run. Its client must then not be told that
-            // it was refused. So answer `TicketUnused`, which says only that this attempt did not run. The node that
+            // it was refused. So answer `TicketNotApplied`, which says only that this attempt did not run. The node that
             // forwarded the task knows whether there was an earlier one.
             let failure =
-                ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketUnused);
-            self.answered().push((token, Outcome::failed(failure)));
+                ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketNotApplied);
+            self.completed_outcomes().push((token, Outcome::failed(failure)));
         } else {
             self.run_strong(now, StrongInput::Task(submission), output);
         }
@@ -148,8 +156,8 @@ impl Shard {
 
     /// Returns the outcomes of queued tasks. The caller takes them after [`Self::finish`], and delivers them together
     /// with the output's replies.
-    pub(crate) fn answered(&mut self) -> &mut Answered {
-        self.strong.answered()
+    pub(crate) fn completed_outcomes(&mut self) -> &mut Answered {
+        self.strong.completed_outcomes()
     }
 
     /// Adds advice to an out-of-memory error if this replica has tombstones or expired keys, and a member is down. That
@@ -161,22 +169,26 @@ impl Shard {
             && (self.state.store().tombstones() > 0 || self.expiry.has_expired_keys(&self.state))
             && let Some(advice) = self.roster.absence_advice(&self.state, &self.gossip)
         {
-            return Outcome::failed(Failure::Advised(Box::new(full.clone()), advice));
+            return Outcome::failed(Failure::WithAdvice(Box::new(full.clone()), advice));
         }
         outcome
     }
 
     /// Wakes the blocked clients whose commands can succeed now.
-    pub(super) fn settle_waiters(&mut self, now: Time) {
-        let answered = self.strong.answered();
-        self.waiters.poll(self.state.store(), now, self.state.wall(), answered);
+    pub(super) fn wake_ready_waiters(&mut self, now: Time) {
+        let outcomes = self.strong.completed_outcomes();
+        self.waiters.poll(self.state.store(), now, self.state.wall(), outcomes);
     }
 
-    /// Updates this replica with the node's memory limit, eviction policy and usage. `own` is this replica's part of
-    /// the usage, so the node's other replicas use `budget.usage` minus `own`.
-    pub(crate) fn apply_budget(&mut self, budget: &Budget, own: Usage) {
-        self.state.apply_budget(budget.limit, budget.usage.bytes - own.bytes, budget.can_evict());
-        self.state.set_other_logs(budget.usage.other_logs(own));
+    /// Updates this replica with the node's memory limit, eviction policy and usage. `own_usage` is this replica's part of
+    /// the usage, so the node's other replicas use `budget.usage` minus `own_usage`.
+    pub(crate) fn apply_memory_budget(&mut self, budget: &Budget, own_usage: Usage) {
+        self.state.apply_budget(
+            budget.limit,
+            budget.usage.bytes - own_usage.bytes,
+            budget.can_evict(),
+        );
+        self.state.set_other_logs(budget.usage.other_logs(own_usage));
         self.eviction.set_policy(budget.policy);
     }
 
@@ -199,9 +211,9 @@ impl Shard {
     pub(crate) fn evict(&mut self, now: Time, keys: &[Key], output: &mut Output) {
         self.state.set_now(now);
         self.gossip.restore_held_pushes(output);
-        self.eviction.begin(&self.state, now, keys);
+        self.eviction.record_victims(&self.state, now, keys);
         self.propose_eviction(now, keys, output);
-        self.is_unsettled = true;
+        self.needs_follow_up = true;
     }
 
     /// Proposes again the evictions that have not taken effect.
@@ -271,8 +283,9 @@ impl Shard {
         let splits_keys = false;
         let (cells, next) = self.state.store().export_cells(cursor, bytes_max, splits_keys);
         // Leave out the keys that a flush has hidden, and the reserved key that records the flush.
-        let is_flushed = |key: &[u8]| is_marks_key(key) || self.state.store().is_flushed(key);
-        let cells = cells.into_iter().filter(|kept| !is_flushed(&kept.cell.key));
+        let is_flushed =
+            |key: &[u8]| is_marks_key(key) || self.state.store().is_hidden_by_flush(key);
+        let cells = cells.into_iter().filter(|stored| !is_flushed(&stored.cell.key));
         (cells.map(BackedUp).collect(), next)
     }
 
@@ -322,8 +335,8 @@ impl Shard {
     }
 
     /// Sets whether to collect keys for [`Self::take_touched`].
-    pub(crate) fn track_touched(&mut self, tracks: bool) {
-        self.state.track_touched(tracks);
+    pub(crate) fn track_touched(&mut self, is_enabled: bool) {
+        self.state.track_touched(is_enabled);
     }
 
     /// Returns the keys that cells were merged into since the last call, whether or not the merge emitted an event.
@@ -342,6 +355,6 @@ impl Shard {
 impl Shard {
     /// Explains the visible value of `key`, or of the hash field or member `name` in it.
     pub fn why(&self, now: Time, wall: WallTime, key: &[u8], name: Option<&[u8]>) -> Why {
-        self.state.why(now, wall, key, name, |origin| self.writer_of(origin))
+        self.state.explain_value(now, wall, key, name, |origin| self.writer_of(origin))
     }
 }

@@ -86,7 +86,7 @@ impl Shard {
         task.context.decides_locally = matches!(request, Request::Push { .. });
         let outcome = self.submit(
             now,
-            Submission { in_order, ..Submission::new(task_token, &task, moment) },
+            Submission { is_behind_write: in_order, ..Submission::new(task_token, &task, moment) },
             output,
         );
         if outcome.is_none() {
@@ -102,10 +102,10 @@ impl Shard {
         if self.pending_requests.is_empty() {
             return;
         }
-        for (task_token, outcome) in std::mem::take(self.strong.answered()) {
+        for (task_token, outcome) in std::mem::take(self.strong.completed_outcomes()) {
             match self.pending_requests.remove(&task_token) {
                 Some((token, to_reply)) => output.reply.push((token, to_reply(outcome))),
-                None => self.strong.answered().push((task_token, outcome)),
+                None => self.strong.completed_outcomes().push((task_token, outcome)),
             }
         }
     }

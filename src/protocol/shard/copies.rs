@@ -56,8 +56,9 @@ impl Copies {
     pub(crate) fn query_peers(&mut self, shard: &mut Shard, now: Time, output: &mut Output) {
         self.peers_answer_again = shard.wire_level() >= LEVEL_24;
         self.queried.retain(|peer, _| shard.gossip.peers().live(*peer).is_some());
-        let unconfirmed =
-            shard.peers().filter(|peer| !self.holders.contains(peer) && shard.halted().is_none());
+        let unconfirmed = shard
+            .peers()
+            .filter(|peer| !self.holders.contains(peer) && shard.halt_reason().is_none());
         for peer in unconfirmed.collect::<Vec<_>>() {
             let delay = match self.queried.get(&peer) {
                 Some((queried_at, delay)) if now.since(*queried_at) < *delay => continue,

@@ -28,14 +28,14 @@ impl Shard {
             Effect::HandshakeAll => self.handshake_all(now, output),
             Effect::Resync(why, source) => _ = self.begin_resync(now, why, source, output),
             // Without a peer's copy, a join ends the resync with the local data.
-            Effect::JoinAlone => self.join(now, None, output),
-            Effect::DiffersFrom(voter) => self.on_mismatch_with_voter(now, voter, output),
+            Effect::FinishResyncWithOwnData => self.join(now, None, output),
+            Effect::DataDiffersFrom(voter) => self.on_mismatch_with_voter(now, voter, output),
             Effect::Retire { node, may_return } => _ = self.retire(now, node, may_return, output),
-            Effect::DeclareFlag => {
+            Effect::UpdateRosterEntry => {
                 // A member's roster entry declares some of its settings to its peers, among them the `--consistency`
                 // flag. Rewrite this node's entry if that declaration is out of date.
                 let own = self.config().node;
-                let is_enrolled = self.roster.active(own) == Some(self.config().origin);
+                let is_enrolled = self.roster.active_origin(own) == Some(self.config().origin);
                 if is_enrolled && self.roster.declaration(own) != self.declaration().as_ref() {
                     self.enroll_self(now, output);
                 }
@@ -48,6 +48,6 @@ impl Shard {
     /// been computed.
     pub(crate) fn begin_recovery(&mut self, now: Time, plan: &RecoveryPlan, output: &mut Output) {
         self.run_strong(now, StrongInput::Recover(plan), output);
-        self.settle(now, output);
+        self.run_follow_ups(now, output);
     }
 }

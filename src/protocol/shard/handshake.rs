@@ -35,14 +35,14 @@ use crate::protocol::lifecycle::join::{Peer, Plan};
 use crate::protocol::lifecycle::roster::INCARNATION_MAX;
 use crate::protocol::model::cell::{Key, Write};
 use crate::protocol::model::digest::Digest;
-use crate::protocol::model::fold::{Context, Fold};
+use crate::protocol::model::fold::{CausalContext, Fold};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::integrity::Integrity;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::stamp::{Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::strong::event::{Remote, StrongInput};
+use crate::protocol::strong::event::{Sender, StrongInput};
 use crate::protocol::strong::{late, voters};
 use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::event::{Distrust, Event, ProtocolViolation};
@@ -53,18 +53,24 @@ impl Shard {
     /// Sends a handshake that needs no reply.
     pub(super) fn send_handshake(&mut self, now: Time, peer: NodeId, output: &mut Output) {
         let wants_reply = false;
-        self.handshake(now, peer, wants_reply, output);
+        self.send_handshake_with(now, peer, wants_reply, output);
     }
 
     /// Sends a handshake, to which the peer must reply with its own.
     pub(super) fn exchange_handshakes(&mut self, now: Time, peer: NodeId, output: &mut Output) {
         let wants_reply = true;
-        self.handshake(now, peer, wants_reply, output);
+        self.send_handshake_with(now, peer, wants_reply, output);
     }
 
     /// Sends a handshake, unless the last join's orphans are not durable yet.
-    fn handshake(&mut self, now: Time, peer: NodeId, wants_reply: bool, output: &mut Output) {
-        if self.resync.is_awaiting_sync() {
+    fn send_handshake_with(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        wants_reply: bool,
+        output: &mut Output,
+    ) {
+        if self.resync.is_awaiting_durable() {
             return;
         }
         let Some(handshake) =
@@ -76,10 +82,10 @@ impl Shard {
         // serves requests in eventual mode (`direct`), and the mode in which a new cluster should start (`start`).
         let (view, is_local) = (self.view(), self.service() == ServiceState::Local);
         let (group_info, start) =
-            (voters::group_info(view, peer), self.strong.switch().start(view));
+            (voters::group_info(view, peer), self.strong.switch().announced_start(view));
         let mut handshake = Handshake { knows: group_info, direct: is_local, start, ..handshake };
         if self.state.fold().is_some()
-            && self.gossip.peers().live(peer).is_some_and(|link| link.is_stale)
+            && self.gossip.peers().live(peer).is_some_and(|link| link.must_adopt_fold)
         {
             // The peer has missed a fold. When two nodes each need the other's copy, the one with the lower `Rank`
             // joins first, and the rank normally depends on the number of members. Claim the highest number, so that
@@ -114,13 +120,13 @@ impl Shard {
     ) {
         if !self.state.config().roster
             || self.gossip.peers().live(peer).is_none()
-            || self.resync.is_awaiting_sync()
+            || self.resync.is_awaiting_durable()
         {
             return;
         }
-        let from = Remote { peer, origin, epoch };
+        let from = Sender { peer, origin, epoch };
         self.run_strong(now, StrongInput::PeerGeneration(from, &handshake), output);
-        if !self.strong.generations().is_same(peer) {
+        if !self.strong.generations().has_same_history(peer) {
             return self.suspend_other_generation(now, peer, &handshake, output);
         }
         if handshake.yours > self.state.config().incarnation && handshake.yours <= INCARNATION_MAX {
@@ -140,7 +146,7 @@ impl Shard {
         else {
             // The handshake is outdated, or there is no room for the peer. Count it as a rejected message.
             self.state.counters_mut().messages_gated += 1;
-            if self.roster.is_older(peer, handshake.incarnation) {
+            if self.roster.is_old_incarnation(peer, handshake.incarnation) {
                 self.request_handshake(now, peer, output);
             }
             return;
@@ -159,12 +165,12 @@ impl Shard {
         {
             return self.resync.mark_never_had_peer();
         }
-        if handshake.filling && self.gossip.source() == Some(peer) {
+        if handshake.filling && self.gossip.full_copy_source() == Some(peer) {
             // This node's source is itself waiting for a full copy, so it cannot send one.
             self.gossip.close(&mut self.state, peer, output);
         }
         if self.reconcile_folds(now, peer, epoch, &mut handshake, output) {
-            self.decide_clearance(now, from, handshake, is_new_incarnation, output);
+            self.decide_clearance_and_open(now, from, handshake, is_new_incarnation, output);
         }
     }
 
@@ -180,9 +186,11 @@ impl Shard {
         // The peer may have been started from a backup that is older than this cluster's last fold. Only this node can
         // detect that, by comparing the fold with the peer's vector. It then marks the link as stale, so that its reply
         // tells the peer to adopt the fold (`Rank::SUCCESSOR`).
-        let is_stale = self.state.fold().is_some_and(|it| it.is_successor_of(&handshake.digest.0));
-        let has_changed = self.gossip.suspend(&mut self.state, peer, is_stale, output);
-        if has_changed || handshake.asks {
+        let has_peer_missed_fold =
+            self.state.fold().is_some_and(|it| it.was_missed_by(&handshake.digest.0));
+        let has_link_changed =
+            self.gossip.suspend(&mut self.state, peer, has_peer_missed_fold, output);
+        if has_link_changed || handshake.asks {
             self.send_handshake(now, peer, output);
         }
     }
@@ -205,15 +213,15 @@ impl Shard {
 
     /// The last stage of a handshake: checks the peer's vector, merges the peer's roster entry, and decides the peer's
     /// clearance. Then acts on the clearance that the peer has given this node, and opens the link.
-    fn decide_clearance(
+    fn decide_clearance_and_open(
         &mut self,
         now: Time,
-        from: Remote,
+        from: Sender,
         mut handshake: Handshake,
         is_new_incarnation: bool,
         output: &mut Output,
     ) {
-        let Remote { peer, origin, epoch } = from;
+        let Sender { peer, origin, epoch } = from;
         let Digest(peer_vector) = &handshake.digest;
         if self.state.validate_peer_vector(peer_vector).is_err() {
             // The peer has dots of this node's origin that this node does not remember writing.
@@ -232,12 +240,12 @@ impl Shard {
         {
             self.writer().merge_roster_entry(peer, origin, entry, output);
         }
-        self.read_clocks(now);
+        self.update_hybrid_clock(now);
         let clearance = self.roster.clearance(peer, origin, &handshake, has_required_dots);
         // Note the peer's vector as the state that this node has to catch up with.
         self.gossip.record_target(&self.state, peer, &handshake, clearance);
         if let Some(has_rewritten_entry) =
-            self.on_own_clearance(now, peer, epoch, &handshake, output)
+            self.act_on_own_clearance(now, peer, epoch, &handshake, output)
         {
             handshake.asks |= has_rewritten_entry;
             let vector = &handshake.digest.0;
@@ -257,15 +265,17 @@ impl Shard {
 
     /// Deletes the keys that consist of this node's late writes and have expired while it was offline. This must happen
     /// before any of the peer's data is merged, or the expired content and its TTL could mix with a newer key of the
-    /// same name. `vector` and `fold` are the peer's.
+    /// same name. `peer_vector` and `peer_fold` are the peer's.
     fn expire_late_keys(
         &mut self,
-        vector: &VersionVector,
-        fold: Option<Fold>,
+        peer_vector: &VersionVector,
+        peer_fold: Option<Fold>,
         output: &mut Output,
     ) {
-        let (ledger, peer_context) =
-            (self.ledger().clone(), Context { vector, fold: fold.as_ref() });
+        let (ledger, peer_context) = (
+            self.ledger().clone(),
+            CausalContext { vector: peer_vector, fold: peer_fold.as_ref() },
+        );
         late::delete_expired(&mut self.writer(), &ledger, peer_context, output);
     }
 
@@ -285,7 +295,7 @@ impl Shard {
         }
         // While this node is fenced for a mode switch, it takes a fold only from a member that takes part in the same
         // switch. Another member's fold would not be among the writes with which the strong epoch starts.
-        if theirs > ours && self.fence_admits(peer) {
+        if theirs > ours && self.fence_allows_writes_from(peer) {
             // A fold from before the last switch to strong mode is not applied directly. It takes a full copy.
             let last_strong_epoch = self.ledger().opened.as_ref().map(|opened| opened.epoch);
             let fold = self.state.store().fold_record(handshake.digest.0.marker());
@@ -300,9 +310,10 @@ impl Shard {
                 return false;
             }
         }
-        let is_peer_stale = theirs < ours;
-        let has_changed = self.gossip.suspend(&mut self.state, peer, is_peer_stale, output);
-        if has_changed || handshake.asks {
+        let has_peer_missed_fold = theirs < ours;
+        let has_link_changed =
+            self.gossip.suspend(&mut self.state, peer, has_peer_missed_fold, output);
+        if has_link_changed || handshake.asks {
             self.send_handshake(now, peer, output);
         }
         false
@@ -311,7 +322,7 @@ impl Shard {
     /// Acts on the clearance that the peer has given this node. Returns whether this node has rewritten its own roster
     /// entry, which the peer then needs in another handshake. Returns `None` if the caller must stop here, because this
     /// node takes a new origin or has requested a full copy.
-    fn on_own_clearance(
+    fn act_on_own_clearance(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -357,20 +368,25 @@ impl Shard {
     fn open_link(
         &mut self,
         now: Time,
-        Remote { peer, origin, .. }: Remote,
+        Sender { peer, origin, .. }: Sender,
         handshake: &Handshake,
         clearance: Clearance,
         is_new_incarnation: bool,
         output: &mut Output,
     ) {
         let awaits_full_copy = self.gossip.awaits_full_copy(&self.state, peer);
-        let Some(link_change) =
-            self.gossip.open(&self.state, peer, origin, handshake, clearance, is_new_incarnation)
-        else {
+        let Some(link_change) = self.gossip.on_handshake(
+            &self.state,
+            peer,
+            origin,
+            handshake,
+            clearance,
+            is_new_incarnation,
+        ) else {
             return;
         };
         // Note how many dots the peer has, in case this node has to choose a source for a full copy.
-        self.gossip.record_holder(&self.state, peer, handshake.digest.0.dots());
+        self.gossip.record_possible_source(&self.state, peer, handshake.digest.0.dots());
         if handshake.asks || link_change.must_send_clearance {
             self.send_handshake(now, peer, output);
         }
@@ -396,7 +412,7 @@ impl Shard {
         known_incarnation: u64,
         output: &mut Output,
     ) -> bool {
-        if self.roster.is_leaving() || !self.resync.may_renew_origin(now) {
+        if self.roster.is_leaving() || !self.resync.try_renew_origin(now) {
             return false;
         }
         self.writer().begin_incarnation(known_incarnation, output);
@@ -418,7 +434,7 @@ impl Shard {
         output: &mut Output,
     ) -> bool {
         // Take no copy from a peer in another epoch, which may have been left out of a mode switch.
-        if self.gossip.source().is_some()
+        if self.gossip.full_copy_source().is_some()
             || handshake.filling
             || epoch != self.state.epoch()
             || self.roster.is_leaving()
@@ -428,7 +444,7 @@ impl Shard {
         if !self.state.store().has_data() {
             return self.begin_resync(now, Distrust::Behind, Some(peer), output);
         }
-        if !self.resync.may_request_join(now) {
+        if !self.resync.try_request_join(now) {
             return false;
         }
         self.gossip.close(&mut self.state, peer, output);
@@ -481,14 +497,14 @@ impl Shard {
     /// round. If all its peers are resyncing too, none can send a copy. After a waiting time, the node then ends the
     /// resync with its own data.
     pub(crate) fn seek_source(&mut self, now: Time, output: &mut Output) {
-        if self.gossip.source().is_some() {
+        if self.gossip.full_copy_source().is_some() {
             return;
         }
         let peers: Vec<_> = self.gossip.peers().ids().collect();
         // A node that was left out of a switch to strong mode needs the writes with which the strong epoch started. An
         // unreachable member may have them, so such a node does not give up until it has links to all members.
         let has_all_links =
-            self.roster.actives().all(|(node, _)| self.gossip.is_linked(&self.state, node));
+            self.roster.active_members().all(|(node, _)| self.gossip.is_linked(&self.state, node));
         let has_no_source = peers.iter().all(|peer| self.fills_itself(*peer))
             && (!self.strong.hard_state().left_out || has_all_links);
         if has_no_source && !peers.is_empty() && self.resync.has_waited_enough(now) {
@@ -504,13 +520,23 @@ impl Shard {
         {
             self.expire_late_keys(peer.vector, fold, output);
         }
-        let (running_resync, source) = (self.resync.running(), self.gossip.source());
-        let left_out =
+        let (running_resync, source) = (self.resync.running(), self.gossip.full_copy_source());
+        let ledger_if_left_out =
             self.strong.hard_state().left_out.then_some(&self.strong.hard_state().ledger);
-        let Some(plan) = self.resync.plan(&mut self.state, &mut self.gossip, left_out, peer) else {
+        let Some(plan) =
+            self.resync.plan(&mut self.state, &mut self.gossip, ledger_if_left_out, peer)
+        else {
             return;
         };
-        let Plan { removed, to_merge, orphans, kept, vector, horizon, shrinks } = plan;
+        let Plan {
+            removed,
+            to_merge,
+            orphans,
+            kept_dots: unseen_by_peer,
+            vector,
+            horizon,
+            loses_dots: drops_dots,
+        } = plan;
         if self.is_strong_mode() {
             self.run_strong(now, StrongInput::StopFollowing, output);
         }
@@ -529,26 +555,26 @@ impl Shard {
         }
         // The peer may have deleted a key, or let it expire, while this node wrote to it. If the key survives through
         // those writes, record a conflict.
-        self.state.record_surviving_keys(removed_stamps, &kept, output);
-        // Replaying the old journal would bring back any dots that the join has dropped (`shrinks`).
-        let rewrites_journal = shrinks || running_resync.is_some_and(|resync| resync.is_resumed);
+        self.state.record_surviving_keys(removed_stamps, &unseen_by_peer, output);
+        // Replaying the old journal would bring back any dots that the join has dropped (`drops_dots`).
+        let rewrites_journal = drops_dots || running_resync.is_some_and(|resync| resync.is_resumed);
         self.state.end_join(vector, horizon, rewrites_journal, output);
         drop(multi_key_guard);
         if !orphans.is_empty() && self.state.has_journal() {
             // Send no handshake until the orphans are durable. Suppose that a peer learned their dots, and this node
             // crashed before the join was on disk. At the next join the peer would have those dots but not their cells.
             // That looks like a delete, so this node would remove the cells.
-            self.resync.await_sync(self.state.request_sync_token(output));
+            self.resync.await_durable(self.state.request_sync_token(output));
             output.append.urgent = true;
         }
         self.run_strong(now, StrongInput::Joined(orphans), output);
         output.append.end_unit();
         self.resync.end();
 
-        self.restart_after_join(now, source, running_resync.is_some(), output);
-        output
-            .events
-            .push(Event::Rebuilt { kept: usize::try_from(kept.dots()).unwrap_or(usize::MAX) });
+        self.reset_after_join(now, source, running_resync.is_some(), output);
+        output.events.push(Event::Rebuilt {
+            kept: usize::try_from(unseen_by_peer.dots()).unwrap_or(usize::MAX),
+        });
         self.handshake_all(now, output);
     }
 
@@ -565,7 +591,7 @@ impl Shard {
     /// Resets the state that a join makes obsolete. It forgets the vectors that members have reported. As needed, it
     /// also renews this node's origin, its roster entry, and its statement of which expired keys may be purged (its
     /// claim; see `lifecycle::expiry`).
-    fn restart_after_join(
+    fn reset_after_join(
         &mut self,
         now: Time,
         source: Option<NodeId>,
@@ -586,12 +612,14 @@ impl Shard {
         if !was_resync || self.state.fold().is_some_and(|it| it.drops(origin)) {
             self.writer().begin_incarnation(0, output);
         }
-        if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {
+        if self.roster.active_origin(self.state.config().node) != Some(self.state.config().origin) {
             self.enroll_self(now, output);
         }
-        let is_claim_relied_on = !was_resync;
-        if let Some(claim) = self.expiry.adopt_claim(&self.state, source, is_claim_relied_on) {
-            self.writer().write_watermark(now, claim, output);
+        let is_watermark_relied_on = !was_resync;
+        if let Some(watermark) =
+            self.expiry.adopt_watermarks(&self.state, source, is_watermark_relied_on)
+        {
+            self.writer().write_watermark(now, watermark, output);
         }
         self.expiry.restore_agreed(&mut self.state);
     }

@@ -39,14 +39,14 @@ impl Shard {
     }
 
     /// The node's limit for the sum of `backlog_bytes` over all its replicas (`--backlog-size`).
-    pub(crate) fn backlog_size(&self) -> usize {
-        self.backlog.size(&self.state)
+    pub(crate) fn backlog_bytes_max(&self) -> usize {
+        self.backlog.limit(&self.state)
     }
 
     /// Tells this replica the sum of `backlog_bytes` over the node's other replicas, which counts towards the same
     /// limit.
-    pub(crate) fn share_backlog(&mut self, other_bytes: usize) {
-        self.backlog.set_other_bytes(other_bytes);
+    pub(crate) fn set_other_backlog_bytes(&mut self, other_bytes: usize) {
+        self.backlog.set_other_replicas_bytes(other_bytes);
     }
 
     pub(crate) fn eviction(&self) -> &Eviction {
@@ -68,7 +68,13 @@ impl Shard {
         let (deltas_being_sent, _) = self.exchanges();
         if let Some(peer) = peer.filter(|_| !self.config().eager && deltas_being_sent == 0) {
             self.state.set_now(now);
-            self.gossip.open_round_by(Strategy::Push, &mut self.state, now, peer, output);
+            self.gossip.open_round_with_strategy(
+                Strategy::Push,
+                &mut self.state,
+                now,
+                peer,
+                output,
+            );
         }
     }
 
@@ -105,7 +111,7 @@ impl Shard {
 
     /// Says that the tasks submitted from now on come from another client. Strong mode keeps the order of one client's
     /// tasks, but may let the next client's overtake them.
-    pub(crate) fn next_client(&mut self) {
+    pub(crate) fn begin_next_client(&mut self) {
         self.strong.end_run();
     }
 
@@ -169,7 +175,7 @@ impl Shard {
 
     /// Makes the store keep a record of each write that loses a conflict. The caller must then call
     /// [`Self::take_losses`] with each output.
-    pub(crate) fn record_losses(&mut self) {
+    pub(crate) fn enable_loss_records(&mut self) {
         self.state.store_mut().enable_loss_records();
     }
 
@@ -185,7 +191,7 @@ impl Shard {
     }
 
     /// Adopts a wire level that was decided outside this shard.
-    pub(crate) fn raise_level(&mut self, level: u8) {
+    pub(crate) fn raise_wire_level(&mut self, level: u8) {
         self.state.raise_level(level);
     }
 

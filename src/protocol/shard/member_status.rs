@@ -2,11 +2,11 @@
 //!
 //! Some names from other modules need a word:
 //!
-//! - `has_joined` means that start-up has linked this node with its cluster and caught up. It does not refer to the
+//! - `has_caught_up_since_start` means that start-up has linked this node with its cluster and caught up. It does not refer to the
 //!   join with a full copy.
 //! - `fills_itself` says whether a peer waits for a full copy, and `Handshake::filling` whether the handshake's sender
 //!   does.
-//! - `gossip.source()` is the peer whose full copy this node is fetching, if any.
+//! - `gossip.full_copy_source()` is the peer whose full copy this node is fetching, if any.
 //! - `HardState::is_unsynced` records durably that a long catch-up is incomplete.
 
 use super::Shard;
@@ -14,7 +14,7 @@ use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready}
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::level::LEVEL_22;
-use crate::protocol::model::replica_state::Gap;
+use crate::protocol::model::replica_state::MissingData;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::why::Writer;
 use crate::protocol::strong::{mode, voters};
@@ -24,13 +24,13 @@ use crate::protocol::wire::member::{Handshake, State};
 
 impl Shard {
     /// How the operator started this node.
-    pub(crate) fn launched(&self) -> Option<&Launch> {
-        self.view().launched()
+    pub(crate) fn launch_options(&self) -> Option<&Launch> {
+        self.view().launch()
     }
 
     /// Whether the link to a member carries writes in both directions.
     pub(crate) fn is_open_to(&self, node: NodeId) -> bool {
-        self.view().is_open_to(node)
+        self.view().exchanges_writes_with(node)
     }
 
     /// Whether a peer belongs to another generation, or to a separate strong cluster.
@@ -40,7 +40,7 @@ impl Shard {
 
     /// Whether the roster or a handshake shows that a peer belongs to this cluster. A link alone does not.
     pub(crate) fn is_cluster_member(&self, peer: NodeId) -> bool {
-        self.strong.generations().is_same(peer)
+        self.strong.generations().has_same_history(peer)
             || self.roster.member(peer).is_some() && !self.is_foreign(peer)
     }
 
@@ -70,8 +70,8 @@ impl Shard {
     }
 
     /// The active members that shut down cleanly and are not linked.
-    pub(crate) fn stopped_members(&self) -> impl Iterator<Item = NodeId> {
-        let members = self.roster.actives().map(|(node, _)| node);
+    pub(crate) fn resting_members(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.roster.active_members().map(|(node, _)| node);
         members.filter(move |it| self.roster.rests(*it) && !self.gossip.is_linked(&self.state, *it))
     }
 
@@ -90,7 +90,7 @@ impl Shard {
     /// The highest wire level that each other active member supports, whether it is up or down.
     pub(crate) fn member_levels(&self) -> impl Iterator<Item = (NodeId, u8)> {
         let others =
-            self.roster.actives().filter(move |(node, _)| *node != self.state.config().node);
+            self.roster.active_members().filter(move |(node, _)| *node != self.state.config().node);
         others.map(move |(node, _)| (node, self.roster.levels(node).max))
     }
 
@@ -103,17 +103,17 @@ impl Shard {
     pub(crate) fn knows_all_members(&self, now: Time) -> bool {
         // `alone_after` is set only for a node that may begin a cluster by itself if it finds no peer.
         let expects_no_peers =
-            self.launched().is_some() && self.state.config().alone_after.is_some();
+            self.launch_options().is_some() && self.state.config().alone_after.is_some();
         // A switch names the members that take part (`fenced_with`), so the roster is complete once it lists them. The
         // node must not wait for the end of its start-up then: the new epoch keeps the wire level at which it begins,
         // so the level has to rise before that.
-        let is_listed = |node: &NodeId| self.roster.active(*node).is_some();
-        let is_switching = self.launched().is_some()
+        let is_listed = |node: &NodeId| self.roster.active_origin(*node).is_some();
+        let is_switching = self.launch_options().is_some()
             && self.view().is_fenced()
             && self.hard_state().fenced_with.iter().all(is_listed);
-        (self.view().has_joined()
+        (self.view().has_caught_up_since_start()
             || is_switching
-            || expects_no_peers && self.unready(now).is_none())
+            || expects_no_peers && self.unready_reason(now).is_none())
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
     }
@@ -121,12 +121,13 @@ impl Shard {
     /// Returns the declaration for this node's roster entry, in which it tells the other members about itself, or
     /// `None` before `launch`.
     pub(crate) fn declaration(&self) -> Option<Declaration> {
-        let launch = self.launched()?;
+        let launch = self.launch_options()?;
         let (site, dialect) = (Some(launch.site), launch.dialect.cloned());
         let own = self.state.config().node;
         // A new member dates its membership from the start of its process. A known member keeps its date.
-        let since = self.roster.member(own).map_or(launch.started, |_| self.roster.since(own));
-        Some(self.roster.declare(Declaration {
+        let since =
+            self.roster.member(own).map_or(launch.started_at, |_| self.roster.member_since(own));
+        Some(self.roster.complete_declaration(Declaration {
             since,
             site,
             dialect,
@@ -140,7 +141,7 @@ impl Shard {
     /// No member of that cluster has the dots in this node's horizon, so every one of them would have to join this
     /// node's full copy. To spare them that, this node resyncs instead, which drops its horizon.
     pub(crate) fn has_unrelated_history(&self, handshake: &Handshake) -> bool {
-        let is_unknown = |origin| self.state.context().last(origin, u64::MAX) == 0;
+        let is_unknown = |origin| self.state.causal_context().last_seq(origin, u64::MAX) == 0;
         !self.state.horizon().is_empty()
             && handshake.rank.members > 1
             && !handshake.filling
@@ -149,31 +150,33 @@ impl Shard {
     }
 
     /// The reason why start-up has not finished.
-    pub(crate) fn unready(&self, now: Time) -> Option<Unready> {
+    pub(crate) fn unready_reason(&self, now: Time) -> Option<Unready> {
         let startup = self.startup.as_ref().filter(|startup| !startup.is_ready())?;
-        startup.unready(now, &self.startup_view())
+        startup.unready_reason(now, &self.startup_view())
     }
 
     /// Returns why this replica is known to lack much of the data, if it does. Writes that only a retired member had do
     /// not count as missing.
-    pub(crate) fn gap(&self) -> Option<Gap> {
-        let has_members = self.roster.actives().count() > 1;
+    pub(crate) fn missing_data(&self) -> Option<MissingData> {
+        let has_members = self.roster.active_members().count() > 1;
         if self.replica_state().is_behind() || !self.state.may(Duty::Export) {
-            Some(Gap::Syncing)
+            Some(MissingData::Syncing)
         } else if self.state.integrity().is_damaged() && has_members {
-            Some(Gap::Damaged)
+            Some(MissingData::Damaged)
         } else {
             (self.is_far_behind_a_member() || self.hard_state().is_unsynced && has_members)
-                .then_some(Gap::Unsynced)
+                .then_some(MissingData::Unsynced)
         }
     }
 
     /// Whether a member that has sent a handshake since this node's start is still far ahead.
     fn is_far_behind_a_member(&self) -> bool {
         // Before this node has joined, its roster may be incomplete, so every peer counts.
-        let is_awaited =
-            |peer| !self.view().has_joined() || self.roster.actives().any(|(node, _)| node == peer);
-        self.gossip.far_ahead(&self.state).any(is_awaited)
+        let is_awaited = |peer| {
+            !self.view().has_caught_up_since_start()
+                || self.roster.active_members().any(|(node, _)| node == peer)
+        };
+        self.gossip.peers_far_ahead(&self.state).any(is_awaited)
     }
 
     /// Records durably when a long catch-up begins and ends, so that the node still knows of it after a restart.
@@ -196,17 +199,17 @@ impl Shard {
 
     /// Returns the facts from which `Startup` decides whether start-up has finished.
     pub(crate) fn startup_view(&self) -> StartupView {
-        let members = self.roster.actives().map(|(node, _)| node);
+        let members = self.roster.active_members().map(|(node, _)| node);
         StartupView {
             has_peer: self.peers().next().is_some(),
             has_open_link: self.peers().any(|peer| self.is_open_to(peer)),
             has_all_links: members.chain(self.peers()).all(|node| self.is_open_to(node)),
-            has_members: self.roster.actives().count() > 1,
+            has_several_members: self.roster.active_members().count() > 1,
             has_data: !self.state.vector().is_empty(),
             is_durable: self.state.has_journal(),
             is_catching_up: self.state.integrity().is_resyncing()
-                || self.gossip.source().is_some()
-                || self.gossip.missing_dots(&self.state) > 0,
+                || self.gossip.full_copy_source().is_some()
+                || self.gossip.missing_dot_count(&self.state) > 0,
             is_voting_pending: self.is_voter_setup_pending(),
             is_strong: self.is_strong_mode(),
             is_switch_due: self.strong.switch().is_switch_due(self.view(), self.strong.voters()),
@@ -216,8 +219,9 @@ impl Shard {
 
     /// Whether this member has yet to learn if it was left out of a switch, or which of its writes are orphans.
     pub(crate) fn may_gain_orphans(&self) -> bool {
-        let has_yet_to_join = !self.view().has_joined() && self.roster.actives().count() > 1;
-        self.is_resync_pending() || has_yet_to_join
+        let has_yet_to_catch_up =
+            !self.view().has_caught_up_since_start() && self.roster.active_members().count() > 1;
+        self.is_resync_pending() || has_yet_to_catch_up
     }
 
     /// Whether a resync or a join is running or due, or late writes have yet to merge. `left_out` means that a resync
@@ -225,7 +229,7 @@ impl Shard {
     pub(crate) fn is_resync_pending(&self) -> bool {
         self.state.integrity().is_resyncing()
             || self.hard_state().left_out
-            || self.gossip.source().is_some()
+            || self.gossip.full_copy_source().is_some()
             || self.hard_state().has_late_writes
     }
 
@@ -243,12 +247,12 @@ impl Shard {
     /// - This node has the writes that the last strong epoch began with (its base). If that epoch has ended, it also
     ///   has all of the log's writes (`ledger.is_ready`).
     /// - No switch or recovery is running, and no recovery has superseded this node's generation.
-    pub(crate) fn leads_folds(&self) -> bool {
+    pub(crate) fn may_lead_fold(&self) -> bool {
         let (own, ledger) = (self.state.config().node, self.ledger());
         // A member that has left is still handing over its writes.
         let has_left = |peer| self.roster.member(peer).is_some_and(|it| it.state == State::Left);
         let is_lowest_and_linked =
-            || self.roster.awaited().all(|(node, _)| node >= own && self.is_open_to(node));
+            || self.roster.awaited_members().all(|(node, _)| node >= own && self.is_open_to(node));
         let has_leaving_or_resyncing_peer =
             || self.peers().any(|peer| has_left(peer) || self.fills_itself(peer));
         let has_strong_epoch_base = || {
@@ -257,14 +261,15 @@ impl Shard {
                 .as_ref()
                 .is_none_or(|it| self.state.vector().covers_across_folds(&it.base.0))
         };
-        let is_leaving_or_joining = || self.roster.is_leaving() || self.gossip.source().is_some();
+        let is_leaving_or_joining =
+            || self.roster.is_leaving() || self.gossip.full_copy_source().is_some();
         let is_history_changing =
             || self.is_switching() || self.is_recovering() || self.hard_state().is_superseded();
         self.wire_level() >= LEVEL_22
             && is_lowest_and_linked()
             && !has_leaving_or_resyncing_peer()
             && has_strong_epoch_base()
-            && ledger.is_ready(self.state.vector())
+            && ledger.has_last_strong_data(self.state.vector())
             && self.state.may(Duty::Upkeep)
             && !is_leaving_or_joining()
             && !is_history_changing()
@@ -276,22 +281,23 @@ impl Shard {
     /// The first value is the one whose `--consistency` flag the node inherits: of those with its name or site, the one
     /// with the latest roster entry, where active members come first. The second value is the whole list.
     pub(crate) fn predecessors(&self, startup: &Startup) -> (Option<NodeId>, Vec<NodeId>) {
-        let mut nodes = self.roster.predecessors(
+        let mut replaced = self.roster.predecessors(
             &self.state,
             &self.gossip,
             startup.launch().site,
             startup.is_new(),
         );
         // A member that was linked during this start-up has run at the same time, so this node does not replace it.
-        nodes.retain(|node| !startup.has_met(*node));
-        let recency =
-            |node: &NodeId| (self.roster.active(*node).is_some(), self.roster.stamp(*node));
-        let latest = nodes.iter().copied().max_by_key(recency);
+        replaced.retain(|node| !startup.has_met(*node));
+        let recency = |node: &NodeId| {
+            (self.roster.active_origin(*node).is_some(), self.roster.entry_stamp(*node))
+        };
+        let flag_source = replaced.iter().copied().max_by_key(recency);
         // In a partitioned cluster, a node with a data directory that is down may return with data. A newcomer does not
         // replace it, although the control shard is always in strong mode.
         let keeps_absent_voters =
             self.state.config().shard == ShardId::CONTROL && self.state.has_journal();
-        if nodes.is_empty()
+        if replaced.is_empty()
             && !keeps_absent_voters
             && startup.is_new()
             && self.is_strong_mode()
@@ -299,13 +305,13 @@ impl Shard {
         {
             // No member matches, so this new node replaces a voter that is down, whatever that voter's name. That is
             // safe in strong mode, where the absent voter cannot accept writes on its own.
-            let mut members = self.roster.actives().map(|(node, _)| node);
-            nodes.extend(members.find(|node| {
-                self.votes(*node)
+            let mut members = self.roster.active_members().map(|(node, _)| node);
+            replaced.extend(members.find(|node| {
+                self.is_voter(*node)
                     && !self.gossip.is_linked(&self.state, *node)
                     && !startup.has_met(*node)
             }));
         }
-        (latest, nodes)
+        (flag_source, replaced)
     }
 }

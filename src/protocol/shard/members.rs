@@ -48,37 +48,41 @@ impl Shard {
             | Message::Answer { .. }
             | Message::Members { .. }
             | Message::Publish { .. } => return true,
-            _ if !self.roster.is_incarnation(peer, origin) => return false,
+            _ if !self.roster.is_current_origin(peer, origin) => return false,
             _ => self.gossip.peers().live(peer),
         };
         let Some(link) = live_link else { return false };
         // While this node waits for a full copy, it accepts no other data from the peer.
-        let takes_data = !self.gossip.awaits_full_copy(&self.state, peer);
+        let accepts_ordinary_data = !self.gossip.awaits_full_copy(&self.state, peer);
         match message {
-            Message::Push { .. } | Message::Report { .. } => link.accepts_writes && takes_data,
+            Message::Push { .. } | Message::Report { .. } => {
+                link.accepts_writes && accepts_ordinary_data
+            }
             Message::Delta { round, chunk, .. } => {
                 // A full copy is a delta from the chosen source, computed against the empty version vector.
                 let is_full_copy = || {
-                    self.gossip.source() == Some(peer)
+                    self.gossip.full_copy_source() == Some(peer)
                         && chunk.against == DigestHash::of(&VersionVector::default())
                         && self.gossip.expects_chunk(peer, *round, chunk)
                 };
-                link.accepts_writes && (takes_data || is_full_copy())
+                link.accepts_writes && (accepts_ordinary_data || is_full_copy())
             }
             // `Open` begins a round, which is useful if data may flow in either direction.
-            Message::Open { .. } => link.sends_writes || link.accepts_writes && takes_data,
+            Message::Open { .. } => {
+                link.sends_writes || link.accepts_writes && accepts_ordinary_data
+            }
             _ => link.sends_writes || link.accepts_writes,
         }
     }
 
     /// Returns when this node noticed that a member became unreachable.
     pub fn away_since(&self, node: NodeId) -> Option<Time> {
-        self.roster.away_since(node)
+        self.roster.absent_since(node)
     }
 
     /// Writes the roster entry of `node`, which may be this node or another member. For a retired member, `has_backlog`
     /// says whether the cluster keeps a backlog for it.
-    pub(crate) fn enroll(
+    pub(crate) fn write_roster_entry(
         &mut self,
         now: Time,
         node: NodeId,
@@ -113,7 +117,7 @@ impl Shard {
         self.roster.update_past_origins(&self.state);
         let member = self.roster.own_entry(&self.state);
         let has_backlog = false;
-        self.enroll(now, self.state.config().node, member, has_backlog, output)
+        self.write_roster_entry(now, self.state.config().node, member, has_backlog, output)
     }
 
     /// Retires another member. If it `may_return`, the cluster keeps a backlog for it, unless the backlog's size is 0.
@@ -127,28 +131,28 @@ impl Shard {
         match self.roster.member(node) {
             Some(member) if member.state == State::Active && node != self.state.config().node => {
                 let member = Member { state: State::Retired, ..member.clone() };
-                let has_backlog = may_return && self.backlog.size(&self.state) > 0;
-                self.enroll(now, node, member, has_backlog, output)
+                let has_backlog = may_return && self.backlog.limit(&self.state) > 0;
+                self.write_roster_entry(now, node, member, has_backlog, output)
             }
             _ => Reply::Unknown,
         }
     }
 
     /// Reacts to roster entries that have changed.
-    pub(crate) fn settle_roster(&mut self, now: Time, output: &mut Output) {
-        // `Renew` means that this node's own entry has changed so that the node must take a new origin. That fails if
+    pub(crate) fn handle_roster_changes(&mut self, now: Time, output: &mut Output) {
+        // `RenewIncarnation` means that this node's own entry has changed so that the node must take a new origin. That fails if
         // it has taken one too recently. No other node can do it instead, so the entry is then marked as changed again,
         // and a later call retries. It is marked after the loop, which would otherwise not end.
         let mut is_renewal_refused = false;
         while let Some(action) = self.roster.next_action(&self.state, &self.gossip, now) {
             match action {
                 // The roster has no room for this member.
-                RosterAction::Unlisted(node) => output.events.push(Event::Unlisted { node }),
+                RosterAction::NoRoomFor(node) => output.events.push(Event::Unlisted { node }),
                 RosterAction::RepeatHandshake(node) => {
                     self.gossip.close(&mut self.state, node, output);
                     self.exchange_handshakes(now, node, output);
                 }
-                RosterAction::Renew { after } => {
+                RosterAction::RenewIncarnation { after } => {
                     is_renewal_refused |= !self.renew_origin(now, after, output)
                 }
                 RosterAction::Enroll => drop(self.enroll_self(now, output)),
@@ -183,7 +187,7 @@ impl Shard {
     /// Publishes the number of this node's orphans in its roster entry, if that number has changed.
     pub(crate) fn declare_orphans(&mut self, now: Time, count: usize, output: &mut Output) {
         let config = self.state.config();
-        let is_enrolled = self.roster.active(config.node) == Some(config.origin);
+        let is_enrolled = self.roster.active_origin(config.node) == Some(config.origin);
         if self.roster.set_orphan_count(count) && is_enrolled {
             self.state.set_now(now);
             self.gossip.restore_held_pushes(output);
@@ -197,10 +201,10 @@ impl Shard {
     }
 
     /// Adopts a wire level that another member has raised, or raises the level once all members support a higher one.
-    pub(super) fn settle_level(&mut self, now: Time, output: &mut Output) {
-        // `is_placed` marks a data shard of a partitioned cluster. It may move to any node, even to one with an older
+    pub(super) fn update_wire_level(&mut self, now: Time, output: &mut Output) {
+        // `is_data_shard` marks a data shard of a partitioned cluster. It may move to any node, even to one with an older
         // release, so its present members must not raise the level by themselves.
-        if self.launched().is_some_and(|launch| launch.is_placed) {
+        if self.launch_options().is_some_and(|launch| launch.is_data_shard) {
             return;
         }
         let mut has_risen = self.state.raise_level(self.roster.level_in_use());
@@ -208,10 +212,10 @@ impl Shard {
         // have to hand over its vote, and must understand the messages for that.
         let linked = self.peers().map(|peer| self.roster.levels(peer).max);
         let max_levels = self.member_levels().map(|(_, max)| max).chain(linked);
-        if let Some(next) = self.state.level().next(max_levels)
+        if let Some(next_level) = self.state.level().next(max_levels)
             && self.knows_all_members(now)
         {
-            has_risen |= self.state.raise_level(next);
+            has_risen |= self.state.raise_level(next_level);
             self.enroll_self(now, output);
         }
         if has_risen {
@@ -225,8 +229,8 @@ impl Shard {
     pub(crate) fn launch(&mut self, now: Time, launch: Launch, output: &mut Output) {
         let is_new = self.roster.member(self.state.config().node).is_none();
         self.startup = Some(Startup::new(now, launch, is_new));
-        self.folding.start(now, launch.folds);
-        self.backlog.set_size(launch.backlog_size);
+        self.folding.start(now, launch.fold_interval);
+        self.backlog.set_limit(launch.backlog_size);
         self.run_strong(self.state.now(), StrongInput::Launched, output);
         self.publish_state();
     }
@@ -240,35 +244,40 @@ impl Shard {
         };
         // Advance a copy, and store it at the end. The calls below read `self.startup`, and must still see the old
         // stage.
-        let (mut next, view) = (startup.clone(), self.startup_view());
-        let has_just_joined = next.advance(now, self.peers(), &view);
-        if has_just_joined && !next.launch().is_placed {
+        let (mut next_startup, view) = (startup.clone(), self.startup_view());
+        let has_just_caught_up = next_startup.advance(now, self.peers(), &view);
+        if has_just_caught_up && !next_startup.launch().is_data_shard {
             // This node inherits the `--consistency` flag of the latest member that it replaces.
-            let (latest, to_retire) = self.predecessors(&next);
+            let (latest, to_retire) = self.predecessors(&next_startup);
             self.run_strong(now, StrongInput::Replaces(latest), output);
-            next.set_members_to_retire(to_retire);
+            next_startup.set_members_to_retire(to_retire);
         }
         let awaited =
             self.startup.as_ref().and_then(|startup| startup.awaited_condition(now, &view));
         if awaited == Some(Unready::NotVoting) {
             // This node waits to become a voter. It learns that the change is complete only from a voter's handshake,
             // so it asks the voters for one.
-            let voters: Vec<_> = self.peers().filter(|peer| self.votes(*peer)).collect();
+            let voters: Vec<_> = self.peers().filter(|peer| self.is_voter(*peer)).collect();
             voters.into_iter().for_each(|voter| self.request_handshake(now, voter, output));
         }
         if self.state.may(Duty::Membership)
             && let Some(replaced) =
-                self.roster.replaceable(&self.state, &self.gossip, next.members_to_retire())
+                self.roster.replaceable(&self.state, &self.gossip, next_startup.members_to_retire())
         {
             for node in replaced {
-                self.retire(now, node, self.roster.may_return(node, next.launch().site), output);
+                self.retire(
+                    now,
+                    node,
+                    self.roster.may_return(node, next_startup.launch().site),
+                    output,
+                );
                 self.state.notify(Notice::Info(format!(
                     "this node replaces member {}, which is now retired",
                     self.roster.label(node)
                 )));
             }
-            next.set_members_to_retire(Vec::new());
+            next_startup.set_members_to_retire(Vec::new());
         }
-        self.startup = Some(next);
+        self.startup = Some(next_startup);
     }
 }

@@ -44,7 +44,7 @@ use crate::protocol::state::waiters::Waiters;
 use crate::protocol::store::{Cursor, Fingerprint, Reader, Store};
 use crate::protocol::strong::Strong;
 use crate::protocol::strong::context::View;
-use crate::protocol::strong::event::{Remote, StrongInput};
+use crate::protocol::strong::event::{Sender, StrongInput};
 use crate::protocol::strong::log::Log;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::{Counters, Input, Output, Reply, Request};
@@ -97,8 +97,8 @@ pub struct Shard {
     startup: Option<Startup>,
     /// The public API's requests on keys whose replies come later.
     pending_requests: compat::PendingRequests,
-    /// Whether tasks have run since the last [`Shard::settle`].
-    is_unsettled: bool,
+    /// Whether tasks have run since the last [`Shard::run_follow_ups`].
+    needs_follow_up: bool,
 }
 
 impl Shard {
@@ -108,7 +108,7 @@ impl Shard {
         due_resync: Option<ResyncState>,
         strong: Strong,
     ) -> Self {
-        state.resume(
+        state.complete_recovery(
             strong.hard_state().ledger.epoch,
             strong.orphans().memory_bytes(),
             due_resync.is_some(),
@@ -130,7 +130,7 @@ impl Shard {
             waiters: Waiters::default(),
             startup: None,
             pending_requests: compat::PendingRequests::new(),
-            is_unsettled: false,
+            needs_follow_up: false,
         };
 
         shard.publish_state();
@@ -165,10 +165,10 @@ impl Shard {
     }
 
     /// Changes how writes spread, and whether they are traced, until the next restart.
-    pub(crate) fn retune(&mut self, tuning: Tuning) {
+    pub(crate) fn apply_tuning(&mut self, tuning: Tuning) {
         let schedule_changed =
             (tuning.interval, tuning.fanout) != (self.config().interval, self.config().fanout);
-        self.state.retune(tuning);
+        self.state.apply_tuning(tuning);
         if schedule_changed {
             self.gossip.retune(&mut self.state);
         }
@@ -222,13 +222,13 @@ impl Shard {
         // Put the pushes that were delayed for batching back into the output, so that new writes can join them.
         // `finish` then sends them or delays them again.
         self.gossip.restore_held_pushes(output);
-        if self.halted().is_some() {
+        if self.halt_reason().is_some() {
             // The log is unreadable, so the shard refuses all requests until the next start.
             if let Input::Request(token, _) = input {
                 output.reply.push((token, Reply::Refused(Refusal::NoQuorum)));
             }
-            self.run_strong(now, StrongInput::Settle, output);
-            self.waiters.release_all(self.strong.answered());
+            self.run_strong(now, StrongInput::Advance, output);
+            self.waiters.release_all(self.strong.completed_outcomes());
 
             output.wake = self.next_wake();
             return;
@@ -252,11 +252,11 @@ impl Shard {
             Input::Durable(token) => self.on_durable(now, token, output),
             Input::Wake(wall) => {
                 self.on_wall_time(now, wall, output);
-                self.read_clocks(now);
+                self.update_hybrid_clock(now);
                 self.run_timers(now, output);
             }
         }
-        self.settle(now, output);
+        self.run_follow_ups(now, output);
     }
 
     /// Handles a request. Returns its reply, unless that comes later.
@@ -305,8 +305,8 @@ impl Shard {
     }
 
     /// Lets each component react to the inputs so far.
-    pub(super) fn settle(&mut self, now: Time, output: &mut Output) {
-        self.is_unsettled = false;
+    pub(super) fn run_follow_ups(&mut self, now: Time, output: &mut Output) {
+        self.needs_follow_up = false;
         self.state.record_arrivals(now);
         if self.state.config().roster {
             if self.state.take_amnesia() {
@@ -314,12 +314,12 @@ impl Shard {
                 self.begin_resync(now, Distrust::Amnesia, None, output);
             }
 
-            self.settle_roster(now, output);
-            self.settle_level(now, output);
+            self.handle_roster_changes(now, output);
+            self.update_wire_level(now, output);
             self.collection.schedule(&self.state, now);
             self.expiry.schedule(&self.state, now);
         }
-        self.run_strong(now, StrongInput::Settle, output);
+        self.run_strong(now, StrongInput::Advance, output);
         if self.strong.is_poll_due(now) {
             self.advance_startup(now, output);
             self.run_strong(now, StrongInput::Poll, output);
@@ -328,7 +328,7 @@ impl Shard {
         self.retry_evictions(now, output);
         self.sweep_flushed_keys(now, output);
         self.state.store_mut().free_garbage();
-        self.settle_waiters(now);
+        self.wake_ready_waiters(now);
         self.gossip.advance_lag(&self.state, now);
         self.record_catch_up(output);
         self.publish_state();
@@ -338,14 +338,14 @@ impl Shard {
     /// Completes an output: settles its tasks, proposes the queued strong writes and answers peers. Call it before you
     /// process the output.
     pub fn finish(&mut self, now: Time, output: &mut Output) {
-        if self.is_unsettled {
-            self.settle(now, output);
+        if self.needs_follow_up {
+            self.run_follow_ups(now, output);
         }
         if self.strong.needs_flush() {
             self.run_strong(now, StrongInput::Flush, output);
         }
-        if self.waiters.has_changes() && self.halted().is_none() {
-            self.settle_waiters(now);
+        if self.waiters.has_changes() && self.halt_reason().is_none() {
+            self.wake_ready_waiters(now);
         }
         self.gossip.dot_queries.confirm_arrivals(&self.state, output);
         self.gossip.hold_back_pushes(now, output);
@@ -370,7 +370,7 @@ impl Shard {
 
     /// Returns the earliest deadline of any component.
     pub(super) fn next_wake(&self) -> Option<Time> {
-        if self.halted().is_some() {
+        if self.halt_reason().is_some() {
             return self.strong.log().next_poll();
         }
         let deadlines = [
@@ -446,7 +446,7 @@ impl Shard {
             return;
         }
         // A replica that is fenced for a mode switch takes writes only from the members that are fenced with it.
-        if envelope.message.brings_writes() && !self.fence_admits(peer) {
+        if envelope.message.brings_writes() && !self.fence_allows_writes_from(peer) {
             self.state.counters_mut().messages_gated += 1;
             return;
         }
@@ -460,12 +460,12 @@ impl Shard {
             }
             return;
         }
-        self.dispatch_message(now, Remote { peer, origin, epoch }, envelope.message, output);
+        self.dispatch_message(now, Sender { peer, origin, epoch }, envelope.message, output);
     }
 
     /// Passes an admitted message to its component.
-    fn dispatch_message(&mut self, now: Time, from: Remote, message: Message, output: &mut Output) {
-        let Remote { peer, origin, epoch } = from;
+    fn dispatch_message(&mut self, now: Time, from: Sender, message: Message, output: &mut Output) {
+        let Sender { peer, origin, epoch } = from;
         match message {
             Message::Greet(handshake) => {
                 self.receive_handshake(now, peer, origin, epoch, *handshake, output)
@@ -475,7 +475,7 @@ impl Shard {
             }
             // A report of durable dots counts for tombstone collection only if the roster lists its sender as active
             // under this origin.
-            Message::Report { .. } if self.roster.active(peer) != Some(origin) => {}
+            Message::Report { .. } if self.roster.active_origin(peer) != Some(origin) => {}
             Message::Report { vector, wants } => {
                 let report = Report { origin, vector, wants };
                 self.collection.receive_report(
@@ -608,7 +608,7 @@ impl Shard {
 
     /// Whether this node holds `dot` and all earlier dots of its origin.
     pub fn holds(&self, dot: Dot) -> bool {
-        self.state.holds(dot)
+        self.state.holds_up_to(dot)
     }
 
     /// Whether the node's cells and orphans have reached the memory limit, or twice the limit while eviction can free

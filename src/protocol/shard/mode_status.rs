@@ -75,7 +75,7 @@ impl Shard {
 
     /// Whether the log still needs this member's vote.
     pub fn has_vote(&self) -> bool {
-        voters::has_vote(self.view())
+        voters::is_vote_needed(self.view())
     }
 
     /// Returns the other voters that are down, if stopping this voter too would lose the quorum. Otherwise the list is
@@ -94,8 +94,8 @@ impl Shard {
     }
 
     /// Whether `node` is a voter.
-    pub(crate) fn votes(&self, node: NodeId) -> bool {
-        self.view().votes(node)
+    pub(crate) fn is_voter(&self, node: NodeId) -> bool {
+        self.view().is_voter(node)
     }
 
     /// Returns the voters of the next slot, and each later voter set that this voter knows of.
@@ -136,7 +136,7 @@ impl Shard {
     }
 
     /// If this replica has halted, returns the reason and what the operator should do.
-    pub(crate) fn halted(&self) -> Option<&str> {
+    pub(crate) fn halt_reason(&self) -> Option<&str> {
         self.strong.log().halted()
     }
 
@@ -147,7 +147,7 @@ impl Shard {
 
     /// Whether writes from `peer` may be merged. A member that is fenced for a mode switch takes writes only from the
     /// members that are fenced with it.
-    pub(crate) fn fence_admits(&self, peer: NodeId) -> bool {
+    pub(crate) fn fence_allows_writes_from(&self, peer: NodeId) -> bool {
         let hard_state = self.hard_state();
         hard_state.fenced <= self.state.epoch() || hard_state.fenced_with.contains(&peer)
     }
@@ -165,7 +165,7 @@ impl Shard {
 
     /// Whether this node or a peer is still in the voter set, but is known to have lost its consensus records.
     pub(crate) fn knows_lost_votes(&self) -> bool {
-        self.strong.generations().knows_lost_votes(self.view())
+        self.strong.generations().knows_lost_voter_ids(self.view())
     }
 
     /// Whether this member is the only voter, but has lost its voter id or no longer follows the log.
@@ -174,8 +174,8 @@ impl Shard {
     }
 
     /// Describes what a switch that the flag requests is waiting for, and what the operator can do.
-    pub(crate) fn flag_waits_for(&self) -> Option<String> {
-        self.strong.switch().flag_waits_for(self.view())
+    pub(crate) fn describe_flag_blocker(&self) -> Option<String> {
+        self.strong.switch().describe_flag_blocker(self.view())
     }
 
     /// Whether this node makes requests wait because its flag asks for strong mode, and absent members keep that switch
@@ -232,15 +232,26 @@ impl Shard {
     }
 
     /// What a quorum-loss recovery would do now.
-    pub(crate) fn plan_recovery(&self, to: Option<Mode>) -> Result<RecoveryPlan, RecoveryRefused> {
+    pub(crate) fn plan_recovery(
+        &self,
+        target_mode: Option<Mode>,
+    ) -> Result<RecoveryPlan, RecoveryRefused> {
         let is_forced = false;
-        self.strong.generations().plan_recovery(self.view(), to, self.mode(), is_forced)
+        self.strong.generations().plan_recovery(self.view(), target_mode, self.mode(), is_forced)
     }
 
     /// Plans a recovery even if this shard has a majority, as part of a partitioned cluster's recovery.
-    pub(crate) fn plan_forced_recovery(&self, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
+    pub(crate) fn plan_forced_recovery(
+        &self,
+        target_mode: Mode,
+    ) -> Result<RecoveryPlan, RecoveryRefused> {
         let is_forced = true;
-        self.strong.generations().plan_recovery(self.view(), Some(to), to, is_forced)
+        self.strong.generations().plan_recovery(
+            self.view(),
+            Some(target_mode),
+            target_mode,
+            is_forced,
+        )
     }
 
     /// The epoch in which this generation began.
@@ -252,15 +263,15 @@ impl Shard {
     pub(crate) fn log_view(&self, now: Time) -> LogView {
         let others = self
             .roster
-            .actives()
+            .active_members()
             .map(|(node, _)| node)
             .filter(|node| *node != self.state.config().node);
         LogView {
             other_voters: self
                 .is_strong_mode()
-                .then(|| others.filter(|node| self.votes(*node)).collect()),
+                .then(|| others.filter(|node| self.is_voter(*node)).collect()),
             wall: self.strong.log().wall(self.hard_state()),
-            rewinds: self
+            will_rewind: self
                 .strong
                 .log()
                 .clocks_behind_log(&self.state, self.hard_state(), now)

@@ -139,7 +139,7 @@ impl World {
         }
         if self.broken_rule == BrokenRule::SkipsReplaced {
             let outgoing = &mut self.shards[node].gossip.exchanges_mut().outgoing;
-            outgoing.iter_mut().for_each(|(_, exchange)| exchange.forget_replacing());
+            outgoing.iter_mut().for_each(|(_, exchange)| exchange.forget_replacements());
         }
     }
 
@@ -204,9 +204,11 @@ impl World {
         self.handle(node, Input::Message(from, envelope));
         let state = &mut self.shards[node].state;
         for dot in extra_dots {
-            state.hold_dot(dot);
+            state.add_dot(dot);
         }
-        early_vector.iter().for_each(|theirs| state.hold(theirs, &mut Output::default()));
+        early_vector
+            .iter()
+            .for_each(|theirs| state.merge_peer_vector(theirs, &mut Output::default()));
     }
 
     fn advance(&mut self, time: Duration) {

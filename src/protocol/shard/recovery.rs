@@ -12,7 +12,7 @@
 //!   peers like any others. Keeping the origin after a clean shutdown would save a vector entry of about 12 bytes per
 //!   start, but a copied directory looks just the same, and would lose writes.
 //! - No stamp is used twice, and a new incarnation's stamps are above all of the previous one's, even those lost in a
-//!   crash. A node journals an upper bound on its Lamport counter (`Record::Ceiling`) before it uses the values up to
+//!   crash. A node journals an upper bound on its Lamport counter (`Record::LamportCeiling`) before it uses the values up to
 //!   it, and continues from that bound after a crash. So a client's write after a crash wins over its write before the
 //!   crash.
 //!
@@ -26,16 +26,16 @@ use bytes::Bytes;
 use super::Shard;
 use crate::protocol::lifecycle::rebuild::ResyncState;
 use crate::protocol::lifecycle::roster::{INCARNATION_MAX, Roster};
-use crate::protocol::model::cell::{CellWrite, KeptCell};
+use crate::protocol::model::cell::{CellWrite, StoredCell};
 use crate::protocol::model::config::Config;
-use crate::protocol::model::fold::Context;
+use crate::protocol::model::fold::CausalContext;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::{
-    LamportReservation, Recovered, Replicated, hold_superseded, incarnation_after,
+    LamportReservation, Recovered, Replicated, add_superseded_dots, incarnation_after,
 };
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::store::{NewCell, Store};
@@ -55,7 +55,7 @@ pub struct Recovery {
     lamport: Lamport,
     /// The latest epoch of a cell.
     epoch: Epoch,
-    /// The highest Lamport counter that was reserved by a `Ceiling` record. No stamp of the last incarnation exceeds
+    /// The highest Lamport counter that was reserved by a `LamportCeiling` record. No stamp of the last incarnation exceeds
     /// it.
     lamport_ceiling: Lamport,
     /// The `Begin` record with the highest incarnation number.
@@ -75,7 +75,7 @@ pub struct Recovery {
     lacks_log_records: bool,
     hard_state: HardState,
     /// The number of the last record of the replicated log.
-    last_log_record: u64,
+    last_log_record_number: u64,
     /// The records of the replicated log.
     log_records: Vec<Bytes>,
     orphans: Orphans,
@@ -99,15 +99,15 @@ struct StashedState {
 #[derive(Default)]
 pub(crate) struct Decoder {
     /// The stamp and sequence number of the last cell, relative to which the next one may be encoded.
-    last: Option<(Stamp, u64)>,
+    last_cell: Option<(Stamp, u64)>,
 }
 
 /// Records that were durable together.
-pub(crate) struct Piece(Vec<Record>);
+pub(crate) struct JournalPiece(Vec<Record>);
 
 impl Decoder {
-    pub(crate) fn decode(&mut self, records: &[u8]) -> Result<Piece, RecordError> {
-        let checked = record::read(records, &mut self.last).map(|record| match record? {
+    pub(crate) fn decode(&mut self, records: &[u8]) -> Result<JournalPiece, RecordError> {
+        let checked = record::read(records, &mut self.last_cell).map(|record| match record? {
             // A peer can make this node raise its incarnation number up to `INCARNATION_MAX`, and each later start
             // raises it further. So allow twice as much.
             Record::Begin(begin_record) if begin_record.incarnation > 2 * INCARNATION_MAX => {
@@ -115,7 +115,7 @@ impl Decoder {
             }
             record => Ok(record),
         });
-        checked.collect::<Result<_, _>>().map(Piece)
+        checked.collect::<Result<_, _>>().map(JournalPiece)
     }
 }
 
@@ -138,7 +138,7 @@ impl Recovery {
             is_damaged: false,
             lacks_log_records: false,
             hard_state: HardState::default(),
-            last_log_record: 0,
+            last_log_record_number: 0,
             log_records: Vec::new(),
             orphans: Orphans::default(),
             decoder: Decoder::default(),
@@ -164,13 +164,13 @@ impl Recovery {
     /// If the bytes are not records of this version: another version wrote them, or they have damage that no checksum
     /// detected. No further records should then be applied.
     pub fn apply(&mut self, records: &[u8]) -> Result<(), RecordError> {
-        let piece = self.decoder.decode(records)?;
-        self.apply_piece(piece);
+        let journal_piece = self.decoder.decode(records)?;
+        self.apply_journal_piece(journal_piece);
         Ok(())
     }
 
     /// The second half of [`Self::apply`], for a caller that decodes on another thread.
-    pub(crate) fn apply_piece(&mut self, Piece(records): Piece) {
+    pub(crate) fn apply_journal_piece(&mut self, JournalPiece(records): JournalPiece) {
         if records.first().is_some_and(|first| *first != Record::UnitContinues) {
             // Discard an unfinished unit from before this piece. It was never acknowledged.
             self.unit = None;
@@ -222,10 +222,10 @@ impl Recovery {
                 }
             }
             Record::End => self.shut_down_cleanly = true,
-            Record::Ceiling(lamport_ceiling) => {
+            Record::LamportCeiling(lamport_ceiling) => {
                 self.lamport_ceiling = self.lamport_ceiling.max(lamport_ceiling)
             }
-            Record::Counter(counter) => self.lamport = self.lamport.max(counter),
+            Record::LamportCounter(counter) => self.lamport = self.lamport.max(counter),
             // A `Cell` won its merge when it was recorded, and a `Lost` cell did not.
             Record::Cell(cell) => {
                 self.add_dots_to_vector(&cell);
@@ -244,47 +244,50 @@ impl Recovery {
             }
             Record::Lost(cell) => {
                 self.add_dots_to_vector(&cell);
-                self.store.merge_loser(cell.stamp, cell.seq, cell.cell);
+                self.store.replay_loser(cell.stamp, cell.seq, cell.cell);
             }
             Record::Repaired(cell) => {
                 self.add_dots_to_vector(&cell);
                 self.store.repair(cell.stamp, cell.seq, &cell.cell);
             }
-            Record::Cells(run) => {
-                let mut cells = run.into_iter();
+            Record::Cells(stored_cells) => {
+                let mut cells = stored_cells.into_iter();
                 while cells.len() > 0 {
-                    self.store.prefetch(cells.as_slice().iter().take(GROUP).map(|kept| &kept.cell));
+                    self.store
+                        .prefetch(cells.as_slice().iter().take(GROUP).map(|stored| &stored.cell));
                     for _ in 0..GROUP {
-                        let Some(kept) = cells.next() else { break };
-                        self.restore_cell(kept, cells.as_slice().first());
+                        let Some(stored) = cells.next() else { break };
+                        self.restore_cell(stored, cells.as_slice().first());
                     }
                 }
             }
-            Record::Held(held) => self.vector.merge(&held),
+            Record::VectorDots(held) => self.vector.merge(&held),
             Record::Horizon(horizon) => self.horizon.merge(&horizon),
             Record::Emptied => self.stash_state(),
             Record::Damaged => self.is_damaged = true,
             Record::Resynced => (self.stashed, self.is_damaged) = (None, false),
-            // A `Group` record has records of the consensus library, and the number of the last one. Skip it if it was
+            // A `Consensus` record has records of the consensus library, and the number of the last one. Skip it if it was
             // replayed already, because it is in both the snapshot and the journal after it.
-            Record::Group(number, ..) if number <= self.last_log_record => {}
-            Record::Group(number, replaces_earlier_records, records) => {
+            Record::Consensus(number, ..) if number <= self.last_log_record_number => {}
+            Record::Consensus(number, replaces_earlier_records, records) => {
                 self.lacks_log_records |=
-                    !replaces_earlier_records && number != self.last_log_record + 1;
-                self.last_log_record = number;
+                    !replaces_earlier_records && number != self.last_log_record_number + 1;
+                self.last_log_record_number = number;
                 if replaces_earlier_records {
                     self.log_records.clear();
                 }
                 self.log_records.extend(records);
             }
             Record::HardState(hard_state) => self.hard_state = *hard_state,
-            Record::Applied(applied) => self.hard_state.apply(applied),
+            Record::Applied(applied) => self.hard_state.replay_applied(applied),
             Record::Purged(keys) => {
                 keys.iter().for_each(|(key, last)| self.store.purge(key, *last));
             }
-            Record::Orphan(orphan) | Record::Pending(orphan) => self.orphans.keep(*orphan),
-            Record::Reapplied(dots) => dots.into_iter().for_each(|dot| self.orphans.remove(dot)),
-            Record::Dismissed => self.orphans = Orphans::default(),
+            Record::Orphan(orphan) | Record::PendingOrphan(orphan) => self.orphans.insert(*orphan),
+            Record::OrphansReapplied(dots) => {
+                dots.into_iter().for_each(|dot| self.orphans.remove(dot))
+            }
+            Record::OrphansDismissed => self.orphans = Orphans::default(),
         }
         self.store.clear_displaced();
     }
@@ -298,16 +301,19 @@ impl Recovery {
         &mut self,
         RecordedCell { stamp, seq, cell, .. }: &RecordedCell,
     ) {
-        let stamp_to_beat =
-            role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
-        // `role::floor` is the cell's own stamp, or for a count the stamp at which it started. Search only if some
+        let stamp_to_beat = role::superseding_threshold(
+            role::role_of(&cell.key, &cell.field),
+            *stamp,
+            &cell.content,
+        );
+        // `role::superseding_threshold` is the cell's own stamp, or for a count the stamp at which it started. Search only if some
         // tombstone has a greater stamp.
         if self.greatest_tombstone_stamp > Some(stamp_to_beat) {
             for dot in self.store.covering_tombstones(*stamp, *seq, cell) {
                 let is_folded =
-                    || self.store.fold_record(self.vector.marker()).is_some_and(|it| it.holds(dot));
+                    || self.store.fold_record(self.vector.marker()).is_some_and(|it| it.lists(dot));
                 if self.horizon.contains(dot) || is_folded() {
-                    self.store.collect(dot);
+                    self.store.collect_tombstone(dot);
                 }
             }
         }
@@ -335,8 +341,8 @@ impl Recovery {
     fn restore_stashed_state(&mut self) -> Option<bool> {
         let StashedState { mut store, mut vector, horizon } = *self.stashed.take()?;
         let (fold, had_data) = (store.fold_record(vector.marker()), store.has_data());
-        for (stamp, dot, cell) in self.store.all() {
-            if !(Context { vector: &vector, fold: fold.as_ref() }).contains(dot) {
+        for (stamp, dot, cell) in self.store.all_cells() {
+            if !(CausalContext { vector: &vector, fold: fold.as_ref() }).contains(dot) {
                 vector.insert(dot);
                 store.merge(stamp, dot.seq, cell);
                 store.clear_displaced();
@@ -360,13 +366,13 @@ impl Recovery {
         self.observe_stamp(cell.stamp);
     }
 
-    fn restore_cell(&mut self, kept: KeptCell, next: Option<&KeptCell>) {
-        let KeptCell { stamp, seq, .. } = kept;
+    fn restore_cell(&mut self, stored: StoredCell, next: Option<&StoredCell>) {
+        let StoredCell { stamp, seq, .. } = stored;
         self.vector.insert(Dot { origin: stamp.origin, seq });
         self.observe_stamp(stamp);
-        self.observe_tombstone(stamp, &kept.cell);
-        let is_last_of_key = next.is_none_or(|next| next.cell.key != kept.cell.key);
-        self.store.restore(kept, is_last_of_key);
+        self.observe_tombstone(stamp, &stored.cell);
+        let is_last_of_key = next.is_none_or(|next| next.cell.key != stored.cell.key);
+        self.store.import_cell(stored, is_last_of_key);
     }
 
     fn observe_stamp(&mut self, stamp: Stamp) {
@@ -433,7 +439,7 @@ impl Recovery {
         let is_partial = had_data_before_resync == Some(false) && state.store().has_data();
         let due_resync = (was_resyncing || hard_state.left_out)
             .then(|| ResyncState::at_start(was_resyncing, is_partial));
-        let log = (self.last_log_record, self.log_records);
+        let log = (self.last_log_record_number, self.log_records);
         let strong = Strong::new(&mut state, hard_state, log, self.orphans);
         let (mut shard, mut output) =
             (Shard::recovered(state, due_resync, strong), Output::default());
@@ -445,7 +451,7 @@ impl Recovery {
             for node in shard.view().members_without(&[shard.config().node]) {
                 shard.retire(Time::START, node, may_return, &mut output);
             }
-            shard.run_strong(Time::START, StrongInput::RosterRenewed, &mut output);
+            shard.run_strong(Time::START, StrongInput::OldMembersRetired, &mut output);
         }
         (shard, output.append)
     }
@@ -454,15 +460,20 @@ impl Recovery {
     /// have tombstones whose dots are in the horizon. This removes them.
     ///
     /// As in a normal collection, the vector gains the dots of the versions that those tombstones superseded
-    /// (`hold_superseded`). Otherwise a peer could bring such a version back, and undo the delete.
-    fn finish_collection(&mut self, own: Origin, append: &mut Append) {
+    /// (`add_superseded_dots`). Otherwise a peer could bring such a version back, and undo the delete.
+    fn finish_collection(&mut self, own_origin: Origin, append: &mut Append) {
         let mut superseded = VersionVector::default();
         let fold = self.store.fold_record(self.vector.marker());
         let is_dropped = |origin| fold.as_ref().is_some_and(|it| it.drops(origin));
-        let collected = Context { vector: &self.horizon, fold: fold.as_ref() };
+        let collected = CausalContext { vector: &self.horizon, fold: fold.as_ref() };
         for seen in self.store.collect_all(|dot| collected.contains(dot)) {
             let seen = seen.without(is_dropped).unwrap_or(seen);
-            superseded.merge(&hold_superseded(&seen, own, self.lamport, &mut self.vector));
+            superseded.merge(&add_superseded_dots(
+                &seen,
+                own_origin,
+                self.lamport,
+                &mut self.vector,
+            ));
         }
         if !superseded.is_empty() {
             append.held(&superseded);
@@ -473,23 +484,23 @@ impl Recovery {
     /// voters.
     fn repair_hard_state(&mut self, append: &mut Append) {
         let hard_state = &mut self.hard_state;
-        if self.lacks_log_records && hard_state.votes() {
+        if self.lacks_log_records && hard_state.has_voter_id() {
             // The voter does not know how it has voted, so it could contradict itself.
             hard_state.forget_voter();
             // It may also have missed the effects of slots that it counts as applied. Reset that count, so that any
             // peer's ledger counts as newer than its own.
             hard_state.forget_slots();
-            self.last_log_record += 1;
+            self.last_log_record_number += 1;
             self.log_records = Vec::new();
             let replaces_earlier_records = true;
-            append.group(self.last_log_record, replaces_earlier_records, &[]);
+            append.consensus_records(self.last_log_record_number, replaces_earlier_records, &[]);
             append.hard_state(hard_state);
         }
         if !hard_state.has_initial_config() {
             // A cluster without voters has never switched modes, but data restored from another cluster may have stamps
             // of later epochs. New writes must win over those, so begin at the first eventual (even) epoch that is not
             // below them.
-            hard_state.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
+            hard_state.raise_epoch(Epoch(self.epoch.0.next_multiple_of(2)));
         }
     }
 }

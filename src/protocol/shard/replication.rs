@@ -67,19 +67,20 @@ impl Shard {
         output: &mut Output,
     ) {
         let mut writes = std::mem::take(&mut chunk.writes);
-        if self.gossip.source() == Some(peer) {
-            return self.receive_copy(now, peer, round, chunk, writes, output);
+        if self.gossip.full_copy_source() == Some(peer) {
+            return self.receive_full_copy_chunk(now, peer, round, chunk, writes, output);
         }
-        // Take out the writes that this replica accepts only from the log. `refused` gets their dots.
-        let mut refused = Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
+        // Take out the writes that this replica accepts only from the log. `refused_dots` gets their dots.
+        let mut refused_dots = Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
         let chunk_size = load_of(&writes);
         // If this round is a repair, compare the writes with the local cells.
-        self.gossip.compare(&mut self.state, peer, round, &writes, output);
+        self.gossip.compare_and_repair(&mut self.state, peer, round, &writes, output);
         let is_strong_mode = self.is_strong_mode();
         // The sender may have collected a tombstone that this replica still stores, and now send a cell that the
         // tombstone would supersede. That cell has survived at the sender, so it must survive here too.
-        // `forget_deletes` collects such tombstones first, which can raise this replica's horizon.
-        let has_horizon_risen = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
+        // `collect_tombstones_like_peer` collects such tombstones first, which can raise this replica's horizon.
+        let has_horizon_risen =
+            self.writer().collect_tombstones_like_peer(peer, round, &chunk, &writes, output);
         // In experiments with a gossip topology, a node passes new writes on to its neighbours. In eventual mode it may
         // do so for a delta of one chunk too, as for a push.
         let may_forward = chunk.is_only() && !is_strong_mode;
@@ -87,7 +88,7 @@ impl Shard {
         else {
             return;
         };
-        let new_writes = merged.iter().filter(|merge| **merge != Merge::Known).count();
+        let new_write_count = merged.iter().filter(|merge| **merge != Merge::Known).count();
         let peer_round = PeerRound { peer, round };
         if let Some(digest) = digest {
             // The sender pulls too. `take` says whether to send it a delta, and this node asks for no further digest.
@@ -95,27 +96,33 @@ impl Shard {
                 Interest { take: self.needs_delta(now, peer, &digest, output), give: false };
             self.gossip.receive_digest(&mut self.state, now, peer_round, digest, interest, output);
         }
-        let complete =
-            self.gossip.track_chunk(&self.state, peer_round, chunk, chunk_size, new_writes, output);
-        self.gossip.record_refused(peer, round, &refused);
-        if let Some((captured, delta)) = complete {
+        let completed_delta = self.gossip.track_chunk(
+            &self.state,
+            peer_round,
+            chunk,
+            chunk_size,
+            new_write_count,
+            output,
+        );
+        self.gossip.record_refused(peer, round, &refused_dots);
+        if let Some((captured, delta)) = completed_delta {
             let unapplied_log_dots =
                 Log::log_dots_to_await(&self.state, self.strong.hard_state(), &captured.vector);
             if !unapplied_log_dots.is_empty() {
                 self.run_strong(now, StrongInput::PeerAhead, output);
-            } else if !self.state.has_all(&refused) {
+            } else if !self.state.has_all(&refused_dots) {
                 // The sender is not ahead in the log, and yet this replica still lacks writes that it has refused.
                 // Exchange handshakes, from which the sender learns that those writes have yet to go through the log.
                 self.request_handshake(now, peer, output);
             }
             // Merging the sender's vector now would claim dots whose cells this replica does not have: those that it
             // has refused, and those of log entries that it has not applied. So the merge waits until it has them all.
-            refused.merge(&unapplied_log_dots);
+            refused_dots.merge(&unapplied_log_dots);
             if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
                 self.gossip.merge_vector_after(
                     &mut self.state,
                     &delta,
-                    refused,
+                    refused_dots,
                     captured.vector,
                     output,
                 );
@@ -135,7 +142,7 @@ impl Shard {
     }
 
     /// Receives one chunk of the source's full copy. After the last chunk, joins the copy with this replica's data.
-    fn receive_copy(
+    fn receive_full_copy_chunk(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -149,7 +156,7 @@ impl Shard {
         {
             return self.gossip.on_violation(&mut self.state, peer, violation, output);
         }
-        let (chunk_size, count) = (load_of(&writes), writes.len());
+        let (chunk_size, write_count) = (load_of(&writes), writes.len());
         let Some(copy) = self.resync.copy_for_round(&self.state, &self.gossip, round, output)
         else {
             return;
@@ -162,9 +169,15 @@ impl Shard {
         let may_forward = false;
         self.writer().receive(peer, Carrier::Round, to_merge_now, may_forward, output);
         let peer_round = PeerRound { peer, round };
-        let complete =
-            self.gossip.track_chunk(&self.state, peer_round, chunk, chunk_size, count, output);
-        let Some((captured, delta)) = complete else { return };
+        let completed_delta = self.gossip.track_chunk(
+            &self.state,
+            peer_round,
+            chunk,
+            chunk_size,
+            write_count,
+            output,
+        );
+        let Some((captured, delta)) = completed_delta else { return };
         let copy = self.resync.take_copy();
         if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
             self.gossip.end_delta(&mut self.state, now, delta, output);
@@ -193,7 +206,13 @@ impl Shard {
             self.resync.choose_source(&mut self.gossip, now, peer);
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
         } else {
-            self.gossip.open_round_by(Strategy::Pull, &mut self.state, now, peer, output);
+            self.gossip.open_round_with_strategy(
+                Strategy::Pull,
+                &mut self.state,
+                now,
+                peer,
+                output,
+            );
         }
     }
 
@@ -220,19 +239,20 @@ impl Shard {
         // A member that is fenced for a mode switch has reported its state, and that report must stay true. So it must
         // not change cells by a repair.
         if is_newly_reported && !self.view().is_fenced() {
-            self.gossip.begin_comparison(&mut self.state, peer, output);
+            self.gossip.begin_repair(&mut self.state, peer, output);
         }
     }
 
     /// Handles a fingerprint mismatch in strong mode: resyncs if enough voters differ from this node to show that it is
     /// the damaged one.
     pub(crate) fn on_mismatch_with_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
-        // Only a voter's data counts as evidence. `confirms_damage` first rules out that this node's cached fingerprint
+        // Only a voter's data counts as evidence. `record_and_confirm_difference` first rules out that this node's cached fingerprint
         // was merely wrong.
-        if !self.votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
+        if !self.is_voter(peer) || !self.gossip.record_and_confirm_difference(&mut self.state, peer)
+        {
             return;
         }
-        let differing_voters = self.gossip.differing().filter(|peer| self.votes(*peer));
+        let differing_voters = self.gossip.differing_peers().filter(|peer| self.is_voter(*peer));
         if self.strong.log().is_outvoted(
             &self.state,
             self.gossip.peers(),

@@ -7,8 +7,8 @@
 use super::Shard;
 use crate::protocol::gossip::Partner;
 use crate::protocol::lifecycle::expiry::ClusterView;
+use crate::protocol::lifecycle::folding::LeaderAction;
 use crate::protocol::lifecycle::folding::LogDependencies;
-use crate::protocol::lifecycle::folding::Step;
 use crate::protocol::lifecycle::stability::{Collection, CollectionStatus};
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::NodeId;
@@ -19,7 +19,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::store::claim::GRACE;
 use crate::protocol::store::deadlines::bucket_floor;
-use crate::protocol::strong::STEP_MILLISECONDS_MIN;
+use crate::protocol::strong::CLOCK_JUMP_MILLISECONDS_MIN;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::boundary::Output;
@@ -33,7 +33,7 @@ impl Shard {
         let expected = self.state.wall();
         self.state.set_wall(now, wall);
         // A time of zero means that there was no reading yet.
-        if expected > WallTime(0) && expected.0.abs_diff(wall.0) > STEP_MILLISECONDS_MIN {
+        if expected > WallTime(0) && expected.0.abs_diff(wall.0) > CLOCK_JUMP_MILLISECONDS_MIN {
             if wall < expected {
                 self.expiry.rewind(now, wall);
             }
@@ -48,7 +48,7 @@ impl Shard {
     /// - It is more than `GRACE` behind the last reading. A smaller difference may just mean that the request was
     ///   queued.
     /// - It is ahead of the shard's time, and this replica does not execute requests locally, as in strong mode.
-    pub(crate) fn check_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
+    pub(crate) fn check_request_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let millis_behind = self.state.last_wall_reading().0.saturating_sub(wall.0);
         let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
         if wall > WallTime(0) && (millis_behind > GRACE.as_millis() as u64 || is_ahead()) {
@@ -59,25 +59,27 @@ impl Shard {
     /// Stamps client writes with `clock` from now on.
     pub fn use_clock(&mut self, clock: Clock) {
         self.state.use_clock(clock);
-        self.read_clocks(self.state.now());
+        self.update_hybrid_clock(self.state.now());
     }
 
     /// Updates a hybrid clock from this node's wall clock and those that the members have last reported. A Lamport
     /// clock needs no update.
-    pub(crate) fn read_clocks(&mut self, now: Time) {
+    pub(crate) fn update_hybrid_clock(&mut self, now: Time) {
         if self.state.clock() == Clock::Lamport || self.state.wall() == WallTime(0) {
             return;
         }
-        let own = self.state.wall();
+        let own_wall = self.state.wall();
         // A reading that came over a slow link looks older than the peer's clock really is, because of its time in
         // transit. So a reading that is behind this node's clock is moved towards it, by at most half the `slack`. The
         // slack is the part of the slowest link's round trip above 250 ms.
         let correction_max_millis = self.gossip.peers().slack.times(1, now).as_millis() as u64 / 2;
-        let readings =
-            self.roster.actives().filter_map(|(node, _)| self.strong.log().clock_of(now, node));
+        let readings = self
+            .roster
+            .active_members()
+            .filter_map(|(node, _)| self.strong.log().clock_of(now, node));
         let others = readings
             .map(|reading| {
-                own.clamp(reading, WallTime(reading.0.saturating_add(correction_max_millis)))
+                own_wall.clamp(reading, WallTime(reading.0.saturating_add(correction_max_millis)))
             })
             .collect();
         self.state.update_hybrid(now, others);
@@ -122,7 +124,7 @@ impl Shard {
     /// If collection is due, collects the next few of the tombstones that all members have. Before each pass over the
     /// tombstones, it retires the members that are absent for too long.
     pub(crate) fn collect_tombstones(&mut self, now: Time, output: &mut Output) {
-        if !self.collection.begin_step(&self.state, now) {
+        if !self.collection.begin_slice(&self.state, now) {
             return;
         }
         if !self.collection.is_scanning() {
@@ -149,15 +151,15 @@ impl Shard {
     /// member whose timer runs out retires the absent one for the whole cluster.
     pub(crate) fn retire_absent_members(&mut self, now: Time, output: &mut Output) {
         let has_majority = self.roster.is_linked_to_majority(&self.state, &self.gossip, &[]);
-        let others = self.roster.actives().map(|(node, _)| node);
+        let others = self.roster.active_members().map(|(node, _)| node);
         let others: Vec<_> = others.filter(|node| *node != self.state.config().node).collect();
         for node in others {
             if self.gossip.peers().live(node).is_some() {
                 self.roster.on_link_up(node);
                 continue;
             }
-            let Some(since) = self.roster.on_link_down(node, now) else { continue };
-            let absence = now.since(since);
+            let Some(absent_since) = self.roster.on_link_down(node, now) else { continue };
+            let absence = now.since(absent_since);
             if has_majority
                 && (absence >= self.state.config().retire_after
                     || self.collection.should_retire_for_memory(
@@ -174,12 +176,12 @@ impl Shard {
         // Give up the backlog of all retired members at once if memory is full, or if the clocks were set back. In the
         // latter case this node must lower its expiry claim. That needs every member that has a backlog to take part,
         // and a retired one is not there to do so.
-        let must_drop_all = self.state.is_full() || self.expiry.claim_is_ahead(&self.state);
-        for node in self.backlog.step(&self.state, &self.roster, must_drop_all) {
+        let must_drop_all = self.state.is_full() || self.expiry.watermarks_are_ahead(&self.state);
+        for node in self.backlog.advance(&self.state, &self.roster, must_drop_all) {
             if let Some(member) = self.roster.member(node).filter(|_| has_majority).cloned() {
-                // Write the member's roster entry again (`enroll`), now without a backlog.
+                // Write the member's roster entry again (`write_roster_entry`), now without a backlog.
                 let has_backlog = false;
-                self.enroll(now, node, member, has_backlog, output);
+                self.write_roster_entry(now, node, member, has_backlog, output);
                 self.state.notify(Notice::Warning(format!(
                     "the backlog is full (--backlog-size): forgetting deleted and expired keys that were kept for {}. \
                      It can still return, with its own writes",
@@ -193,7 +195,7 @@ impl Shard {
     /// node's expiry claim.
     pub(crate) fn expire(&mut self, now: Time, output: &mut Output) {
         let Some(has_expired_keys) =
-            self.expiry.begin_step(&mut self.state, &self.gossip, now, output)
+            self.expiry.begin_check(&mut self.state, &self.gossip, now, output)
         else {
             return;
         };
@@ -204,7 +206,7 @@ impl Shard {
         }
         // In strong mode a key can be purged only once the log's clock has passed its expiry time, and that clock
         // advances only with new entries. In an idle cluster it stands still, so a node that is out of memory would
-        // never purge a key. Therefore propose an empty entry (a `tick`) while the log's clock is behind the earliest
+        // never purge a key. Therefore propose an empty entry (a `time_only`) while the log's clock is behind the earliest
         // expiry time.
         let first_deadline = self.state.store().first_deadline();
         let log_time = self.strong.log().wall(self.strong.hard_state());
@@ -215,7 +217,7 @@ impl Shard {
         {
             self.run_strong(
                 now,
-                StrongInput::Call(Requester::Internal, Call::tick(self.state.wall())),
+                StrongInput::Call(Requester::Internal, Call::time_only(self.state.wall())),
                 output,
             );
         }
@@ -223,11 +225,11 @@ impl Shard {
         let Some(stable) = self.collection.stable_dots(&self.state, &self.roster) else { return };
         let log = self.log_view(now);
         let cluster = ClusterView { gossip: &self.gossip, roster: &self.roster, log: &log };
-        if let Some(claim) =
+        if let Some(watermark) =
             self.expiry.advance(&mut self.state, cluster, stable, has_expired_keys, output)
         {
             // Publish the new claim. A claim is also called a watermark.
-            self.writer().write_watermark(now, claim, output);
+            self.writer().write_watermark(now, watermark, output);
         }
     }
 
@@ -235,13 +237,13 @@ impl Shard {
     /// cells (`prune`). If a check is due, the member that leads folds also takes the next step of a new one.
     pub(crate) fn advance_fold(&mut self, now: Time, output: &mut Output) {
         self.folding.prune(&mut self.state, now);
-        if !self.folding.begin_step(now) {
+        if !self.folding.begin_check(now) {
             return;
         }
         if self.state.may(Duty::Membership) {
             self.retire_absent_members(now, output);
         }
-        if !self.leads_folds() {
+        if !self.may_lead_fold() {
             return self.folding.pause(now);
         }
         let ledger = self.ledger();
@@ -255,21 +257,21 @@ impl Shard {
         }
         state.request_durability(output);
         let stable = collection.stable_dots(state, roster);
-        match stable
-            .map_or(Step::Wait, |stable| folding.advance(state, roster, &log_dependencies, &stable))
-        {
-            Step::Wait => {
+        match stable.map_or(LeaderAction::Wait, |stable| {
+            folding.advance(state, roster, &log_dependencies, &stable)
+        }) {
+            LeaderAction::Wait => {
                 // The next step needs all members to have the previous step's writes, so ask for their reports.
                 let fold_waits = true;
                 for peer in gossip.peers().ids().collect::<Vec<_>>() {
                     collection.exchange_reports(state, gossip, roster, peer, fold_waits, output);
                 }
             }
-            Step::Write(cell) => match self.writer().write_internal(now, [cell], output) {
+            LeaderAction::Write(cell) => match self.writer().write_internal(now, [cell], output) {
                 Some((stamp, _)) => self.folding.record_written(&self.state, stamp),
                 None => self.folding.give_up(),
             },
-            Step::Apply(fold) => self.apply_fold(now, fold, None, output),
+            LeaderAction::Apply(fold) => self.apply_fold(now, fold, None, output),
         }
     }
 
@@ -289,8 +291,8 @@ impl Shard {
         self.folding.restart_pruning(now);
         self.gossip.give_up_repair();
         for peer in self.gossip.peers().ids().collect::<Vec<_>>() {
-            let is_peer_stale = false;
-            self.gossip.suspend(&mut self.state, peer, is_peer_stale, output);
+            let has_peer_missed_fold = false;
+            self.gossip.suspend(&mut self.state, peer, has_peer_missed_fold, output);
             if Some(peer) != answered_peer {
                 self.exchange_handshakes(now, peer, output);
             }

@@ -23,14 +23,14 @@ impl Replicated {
 
     /// Starts or stops listing the touched keys. If listing is already on, the keys listed so far are kept.
     pub(crate) fn track_touched(&mut self, enabled: bool) {
-        self.touched = enabled.then(|| self.take_touched());
+        self.touched_keys = enabled.then(|| self.take_touched());
     }
 
     /// Lists `key` as touched, unless listing is off or it is already the last key in the list. A watch cannot use
     /// change events instead, because some cells cause none, such as the end marker that records a key's expiry.
     #[inline]
     pub(crate) fn touch(&mut self, key: &Key) {
-        if let Some(touched) = self.touched.as_mut().filter(|it| it.last() != Some(key)) {
+        if let Some(touched) = self.touched_keys.as_mut().filter(|it| it.last() != Some(key)) {
             touched.push(key.clone());
         }
     }
@@ -38,7 +38,7 @@ impl Replicated {
     /// Returns the keys that were touched since the last call.
     #[inline]
     pub(crate) fn take_touched(&mut self) -> Vec<Key> {
-        self.touched.as_mut().map(std::mem::take).unwrap_or_default()
+        self.touched_keys.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Emits the events for a write to `key`: `change` if there is one, and then `del` if the key is gone and `change`

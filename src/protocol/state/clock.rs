@@ -57,7 +57,7 @@ pub struct ParseClockError(String);
 
 /// The physical part of a hybrid clock.
 #[derive(Debug, Default)]
-pub(crate) struct Hybrid {
+pub(crate) struct HybridClock {
     /// This node's wall-clock time, limited to `DRIFT_MAX` around the cluster's median, and when it was read.
     reading: (WallTime, Time),
     /// Whether this node's wall clock is beyond that limit, so that `reading` differs from it.
@@ -66,7 +66,7 @@ pub(crate) struct Hybrid {
     is_counter_ahead: bool,
 }
 
-impl Hybrid {
+impl HybridClock {
     /// Returns the physical time at `now` as a hybrid counter.
     fn counter(&self, now: Time) -> Lamport {
         let (wall, read_at) = self.reading;
@@ -90,10 +90,10 @@ impl Hybrid {
         let drift = DRIFT_MAX.as_millis() as u64;
         let bounded = own_wall.0.clamp(median.saturating_sub(drift), median.saturating_add(drift));
         self.reading = (WallTime(bounded), now);
-        let ahead = Duration::from_micros(counter.0.saturating_sub(self.counter(now).0));
+        let counter_lead = Duration::from_micros(counter.0.saturating_sub(self.counter(now).0));
         let was_skewed = std::mem::replace(&mut self.is_skewed, bounded != own_wall.0);
         let was_counter_ahead =
-            std::mem::replace(&mut self.is_counter_ahead, ahead > COUNTER_AHEAD_MAX);
+            std::mem::replace(&mut self.is_counter_ahead, counter_lead > COUNTER_AHEAD_MAX);
         let text = if self.is_skewed && !was_skewed {
             let skew = Duration::from_millis(own_wall.0.abs_diff(median));
             format!(
@@ -101,7 +101,7 @@ impl Hybrid {
             )
         } else if self.is_counter_ahead && !was_counter_ahead {
             format!(
-                "stamps are {ahead:.0?} ahead of the clock and act as Lamport stamps until it catches up"
+                "stamps are {counter_lead:.0?} ahead of the clock and act as Lamport stamps until it catches up"
             )
         } else {
             return None;
@@ -148,7 +148,7 @@ impl Replicated {
     }
 
     /// With a hybrid clock, raises the Lamport counter to the physical time. Call it before a client's request runs.
-    pub(crate) fn tick(&mut self, now: Time) {
+    pub(crate) fn advance_to_physical_time(&mut self, now: Time) {
         if let Some(hybrid) = &self.hybrid {
             self.raise_lamport(hybrid.counter(now));
         }
@@ -162,7 +162,7 @@ impl Replicated {
     }
 
     pub(crate) fn use_clock(&mut self, clock: Clock) {
-        self.hybrid = (clock == Clock::Hybrid).then(Hybrid::default);
+        self.hybrid = (clock == Clock::Hybrid).then(HybridClock::default);
     }
 
     /// Whether the hybrid clock follows the cluster's time in place of this node's.

@@ -106,7 +106,7 @@ impl Replicated {
 
 /// The part of the version vector that is known to be durable.
 #[derive(Debug, Default)]
-pub(crate) struct Durable {
+pub(crate) struct DurableDots {
     vector: VersionVector,
     /// A pending sync token, and the vector that is durable once that token is confirmed.
     pending: Option<(u64, VersionVector)>,
@@ -114,15 +114,15 @@ pub(crate) struct Durable {
     last_token: u64,
 }
 
-impl Durable {
+impl DurableDots {
     /// Starts from a recovered vector, all of which is durable.
     pub(crate) fn recovered(vector: VersionVector) -> Self {
         Self { vector, pending: None, last_token: 0 }
     }
 
     /// Removes the origins that `fold` has dropped. The pending vector still lists them, so it is discarded.
-    pub(super) fn strip(&mut self, fold: &Fold) {
-        fold.strip(&mut self.vector);
+    pub(super) fn remove_dropped_origins(&mut self, fold: &Fold) {
+        fold.remove_dropped_from(&mut self.vector);
         self.pending = None;
     }
 }
@@ -156,7 +156,7 @@ impl LamportReservation {
 
 impl Replicated {
     /// Renews the reservation if needed, so that the journal's ceiling stays above the Lamport counter.
-    pub(crate) fn reserve_stamps(&mut self, output: &mut Output) {
+    pub(crate) fn reserve_lamport_counters(&mut self, output: &mut Output) {
         self.reservation.reserve(self.lamport, &mut output.append);
     }
 }

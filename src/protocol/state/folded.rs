@@ -10,7 +10,7 @@
 
 use super::Replicated;
 use crate::protocol::model::cell::{CellWrite, Write};
-use crate::protocol::model::fold::{Context, Fold};
+use crate::protocol::model::fold::{CausalContext, Fold};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
@@ -36,8 +36,8 @@ impl Replicated {
     }
 
     /// Returns all dots that this replica has seen: those in its vector, and those that its fold holds.
-    pub(crate) fn context(&self) -> Context<'_> {
-        Context { vector: &self.vector, fold: self.fold() }
+    pub(crate) fn causal_context(&self) -> CausalContext<'_> {
+        CausalContext { vector: &self.vector, fold: self.fold() }
     }
 
     /// Checks an incoming write against the fold. Returns true if its origin is dropped and the fold holds all its
@@ -50,17 +50,17 @@ impl Replicated {
         let origin = write.stamp.origin;
         let Some(fold) = self.fold().filter(|_| self.has_dropped(origin)) else { return false };
         let is_folded =
-            (write.seq..=write.last_dot().seq).all(|seq| fold.holds(Dot { origin, seq }));
+            (write.seq..=write.last_dot().seq).all(|seq| fold.lists(Dot { origin, seq }));
         if !is_folded {
-            self.vector.merge(&fold.held(origin));
+            self.vector.merge(&fold.listed_dots(origin));
         }
         is_folded
     }
 
     /// Whether the dot's origin is dropped and the fold holds the dot. This replica has then received the dot's cell.
     /// It may still store it, or the cell was overwritten, or the fold merged it with others.
-    pub(crate) fn fold_holds(&self, dot: Dot) -> bool {
-        self.has_dropped(dot.origin) && self.fold().is_some_and(|it| it.holds(dot))
+    pub(crate) fn is_folded(&self, dot: Dot) -> bool {
+        self.has_dropped(dot.origin) && self.fold().is_some_and(|it| it.lists(dot))
     }
 
     /// Whether restoring `cell`, which this replica does not store, could count increments twice. That is so if the
@@ -68,7 +68,7 @@ impl Replicated {
     /// already include the cell's increments.
     pub(crate) fn may_have_counted(&self, cell: &CellWrite) -> bool {
         role::is_count(cell)
-            && role::owner(&cell.key, &cell.field)
+            && role::origin_in_field(&cell.key, &cell.field)
                 .zip(self.fold())
                 .is_some_and(|(owner, fold)| fold.drops(owner))
             && self.store.has_merged_count(&cell.key)
@@ -76,7 +76,7 @@ impl Replicated {
 
     /// Whether every dot of `theirs` is in this replica's vector, or held by its fold.
     pub(crate) fn has_all(&self, theirs: &VersionVector) -> bool {
-        self.context().covers(theirs)
+        self.causal_context().covers(theirs)
     }
 
     /// Applies a fold. A fold made in eventual mode first merges the dropped origins' cells of each counter and of each
@@ -90,7 +90,7 @@ impl Replicated {
         marker.insert(fold.parameters.marker);
         output.append.begin_unit();
         if fold.merges_cells() {
-            self.store.merge_dropped(&fold, |stamp, seq, cell| {
+            self.store.merge_dropped_origins(&fold, |stamp, seq, cell| {
                 if has_journal {
                     output.append.continue_unit();
                     output.append.cell(stamp, seq, COVERS_NO_DOTS, cell);
@@ -117,9 +117,9 @@ impl Replicated {
     /// Makes `fold` the current fold, and removes its dropped origins from all vectors. Also deletes the roster entries
     /// and expiry claims of former members, and the records of earlier folds.
     fn adopt_fold(&mut self, fold: Fold) {
-        fold.strip(&mut self.vector);
-        fold.strip(&mut self.horizon);
-        self.durable.strip(&fold);
+        fold.remove_dropped_from(&mut self.vector);
+        fold.remove_dropped_from(&mut self.horizon);
+        self.durable.remove_dropped_origins(&fold);
         self.store.drop_obsolete_metadata(&fold);
         self.fold = Some(fold);
     }

@@ -24,7 +24,7 @@ impl Replicated {
         can_evict: bool,
     ) {
         self.limit_memory(limit);
-        (self.other_bytes, self.can_evict) = (other_bytes, can_evict);
+        (self.other_replicas_bytes, self.can_evict) = (other_bytes, can_evict);
     }
 
     pub(crate) fn set_other_logs(&mut self, logs: OtherLogs) {
@@ -75,6 +75,6 @@ impl Replicated {
 
     /// Returns the memory that all replicas of the node use.
     fn node_bytes(&self) -> usize {
-        self.memory_bytes() + self.other_bytes
+        self.memory_bytes() + self.other_replicas_bytes
     }
 }

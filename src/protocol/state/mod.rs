@@ -3,9 +3,9 @@
 //! [`Replicated`] is the state that the shard's components borrow and work on. It validates writes, and knows which of
 //! them are durable. It knows nothing of peers.
 //!
-//! A replica *holds* a dot if the dot is in its version vector, and the methods named `hold…` add dots to it. The dot's
+//! A replica *holds* a dot if the dot is in its version vector, and the methods named `merge_peer_vector…` add dots to it. The dot's
 //! cell is then stored here, or has been superseded or removed for good, so the replica never asks for it again. The
-//! method `holds` is stricter: it also requires the earlier dots of that origin.
+//! method `holds_up_to` is stricter: it also requires the earlier dots of that origin.
 //!
 //! More methods are in the child modules: `origin` has this node's counters and incarnations, `resync` the horizon and
 //! the steps of a resync, `folded` the latest fold, and `memory` the memory limit. The fields are private, but the
@@ -49,8 +49,8 @@ use crate::protocol::wire::chunk::Captured;
 use crate::protocol::wire::level::{ClusterLevel, Levels};
 use crate::protocol::wire::notice::Notice;
 use arrivals::Arrivals;
-use clock::Hybrid;
-use durable::Durable;
+use clock::HybridClock;
+use durable::DurableDots;
 use why::Conflicts;
 
 /// One replica's data and clocks.
@@ -77,7 +77,7 @@ pub(crate) struct Replicated {
     /// The memory of the orphans, which counts towards the limit.
     orphan_bytes: usize,
     /// The memory of the node's other replicas, which counts as well.
-    other_bytes: usize,
+    other_replicas_bytes: usize,
     /// The size of the other replicas' strong-mode logs.
     other_logs: OtherLogs,
     /// Whether eviction can still free memory in any of the node's replicas.
@@ -87,7 +87,7 @@ pub(crate) struct Replicated {
     /// The last change event, with its write's stamp and its key, to suppress duplicates.
     last_change: Option<(Stamp, Key, Change)>,
     /// The keys that cells were merged into, for a watch that mirrors the data. `None` while no such watch needs them.
-    touched: Option<Vec<Key>>,
+    touched_keys: Option<Vec<Key>>,
     /// Statistics for status reports and metrics.
     counters: Counters,
     rng: fastrand::Rng,
@@ -97,11 +97,11 @@ pub(crate) struct Replicated {
     wall: WallTime,
     wall_read_at: Time,
     /// The wall-clock part of the hybrid logical clock, or `None` if stamps come from a plain Lamport clock.
-    hybrid: Option<Hybrid>,
+    hybrid: Option<HybridClock>,
     /// The Lamport counters that are reserved in the journal, so that none is reused after a crash.
     reservation: LamportReservation,
     /// The part of `vector` that is known to be durable.
-    durable: Durable,
+    durable: DurableDots,
     conflicts: Conflicts,
     arrivals: Arrivals,
     /// Messages for the operator, until the server takes and logs them.
@@ -131,7 +131,7 @@ impl Replicated {
             seq: vector.origin(config.origin).map_or(0, Intervals::last),
             rng: fastrand::Rng::with_seed(config.seed),
             arrivals: Arrivals::starting_from(&vector),
-            durable: Durable::recovered(vector.clone()),
+            durable: DurableDots::recovered(vector.clone()),
             config,
             store,
             vector,
@@ -144,12 +144,12 @@ impl Replicated {
             epoch: Epoch::default(),
             has_amnesia: false,
             orphan_bytes: 0,
-            other_bytes: 0,
+            other_replicas_bytes: 0,
             other_logs: OtherLogs::default(),
             can_evict: false,
             emits_changes: false,
             last_change: None,
-            touched: None,
+            touched_keys: None,
             counters: Counters::default(),
             now: Time::START,
             wall: WallTime(0),
@@ -172,7 +172,12 @@ impl Replicated {
 
     /// Completes a recovery with the values that strong mode and the resync have recovered. Call it before the first
     /// input.
-    pub(crate) fn resume(&mut self, epoch: Epoch, orphan_bytes: usize, is_resyncing: bool) {
+    pub(crate) fn complete_recovery(
+        &mut self,
+        epoch: Epoch,
+        orphan_bytes: usize,
+        is_resyncing: bool,
+    ) {
         (self.epoch, self.orphan_bytes) = (epoch, orphan_bytes);
         if is_resyncing {
             self.begin_resync();
@@ -185,7 +190,7 @@ impl Replicated {
     }
 
     /// Changes how writes spread and whether they are traced. No stored data depends on these settings.
-    pub(crate) fn retune(&mut self, tuning: Tuning) {
+    pub(crate) fn apply_tuning(&mut self, tuning: Tuning) {
         let Config { strategy, eager, interval, fanout, trace, .. } = &mut self.config;
         // This destructuring assignment copies each field of `tuning` into the configuration.
         Tuning {
@@ -228,7 +233,7 @@ impl Replicated {
     /// dots 5, 6 and 7, it may send only write 7, with `Write::covers` set to 2. The dots 5 and 6 will not be sent, so
     /// they are added here.
     #[inline]
-    pub(crate) fn hold_covered(&mut self, write: &Write) {
+    pub(crate) fn add_covered_dots(&mut self, write: &Write) {
         if write.first_seq() < write.seq {
             self.vector.insert_all(write.stamp.origin, write.first_seq(), write.seq - 1);
         }
@@ -237,13 +242,13 @@ impl Replicated {
     /// Adds a dot to the vector, and returns whether it is new. Outside a join, its cell is merged only then, so that
     /// no cell is merged twice.
     #[inline]
-    pub(crate) fn hold_dot(&mut self, dot: Dot) -> bool {
+    pub(crate) fn add_dot(&mut self, dot: Dot) -> bool {
         self.vector.insert(dot)
     }
 
     /// Merges a peer's vector, once the peer has sent all the cells that this replica lacked, as at the end of a delta.
     /// Does nothing if the two vectors have different fold markers, as when one replica has applied a fold meanwhile.
-    pub(crate) fn hold(&mut self, peer_vector: &VersionVector, output: &mut Output) {
+    pub(crate) fn merge_peer_vector(&mut self, peer_vector: &VersionVector, output: &mut Output) {
         if peer_vector.marker() == self.vector.marker() {
             self.merge_into_vector(peer_vector, output);
         }
@@ -348,9 +353,9 @@ impl Replicated {
     }
 
     /// Whether this node holds `dot` and all earlier dots of its origin.
-    pub(crate) fn holds(&self, dot: Dot) -> bool {
+    pub(crate) fn holds_up_to(&self, dot: Dot) -> bool {
         self.vector.origin(dot.origin).is_some_and(|held| held.dense() >= dot.seq)
-            || self.fold_holds(dot)
+            || self.is_folded(dot)
     }
 
     /// Returns the time of the current input.
@@ -398,7 +403,7 @@ impl Replicated {
 
     /// Makes a stamp from a backup file comparable with this cluster's stamps. A stamp from an unknown origin or a
     /// later epoch belongs to another history, so it gets the lowest epoch and counter.
-    pub(crate) fn comparable(&self, stamp: Stamp) -> Stamp {
+    pub(crate) fn comparable_stamp(&self, stamp: Stamp) -> Stamp {
         let is_known_origin =
             self.vector.origin(stamp.origin).is_some() || self.has_dropped(stamp.origin);
         if is_known_origin && stamp.epoch <= self.epoch {
@@ -417,9 +422,9 @@ impl Replicated {
     ///
     /// Adding the dots is safe because every active member has the tombstone, so none stores any of these versions or
     /// ever will.
-    pub(crate) fn hold_superseded(&mut self, superseded: &Seen, output: &mut Output) {
+    pub(crate) fn add_superseded_dots(&mut self, superseded: &Seen, output: &mut Output) {
         let without_dropped_origins = superseded.without(|origin| self.has_dropped(origin));
-        let new_dots = hold_superseded(
+        let new_dots = add_superseded_dots(
             without_dropped_origins.as_ref().unwrap_or(superseded),
             self.config.origin,
             self.lamport,
@@ -433,17 +438,17 @@ impl Replicated {
 
 /// Adds to `vector` the dots that a collected tombstone had superseded, and returns those that were new.
 ///
-/// It skips the dots of this node's own `origin`, and dots that would fragment the vector too much. It also skips a dot
+/// It skips the dots of this node's own `own_origin`, and dots that would fragment the vector too much. It also skips a dot
 /// whose sequence number exceeds the counter `lamport`, because no node can have issued it.
-pub(crate) fn hold_superseded(
+pub(crate) fn add_superseded_dots(
     superseded: &Seen,
-    origin: Origin,
+    own_origin: Origin,
     lamport: Lamport,
     vector: &mut VersionVector,
 ) -> VersionVector {
     let mut new_dots = VersionVector::default();
     for dot in superseded.iter() {
-        let is_plausible = dot.seq <= lamport.0 && dot.origin != origin;
+        let is_plausible = dot.seq <= lamport.0 && dot.origin != own_origin;
         let has_room = vector.leaves_room_for(dot.origin, (dot.seq, dot.seq));
         if is_plausible && has_room && vector.insert(dot) {
             new_dots.insert(dot);

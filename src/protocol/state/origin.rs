@@ -20,7 +20,7 @@ impl Replicated {
         let field = Field::whole_key();
         let reader = self.store.reader();
         let origin = self.config.origin;
-        let (key, seen) = reader.prepare_for(key, &field, &content, origin, wall);
+        let (key, seen) = reader.prepare_write_at(key, &field, &content, origin, wall);
         CellWrite { key, field, content, seen }
     }
 
@@ -29,7 +29,7 @@ impl Replicated {
     pub(crate) fn issue(&mut self, write: &Write, output: &mut Output) {
         (self.lamport, self.seq) = (write.stamp.lamport, write.last_dot().seq);
         if self.has_journal() {
-            self.reserve_stamps(output);
+            self.reserve_lamport_counters(output);
             // The client's reply may have to wait until these records are durable.
             output.append.awaited = true;
         }

@@ -33,14 +33,15 @@ impl Replicated {
     pub(crate) fn may(&self, duty: Duty) -> bool {
         // A voter's data must be exactly what the log has applied. Late writes are not in the log yet, so a replica
         // that has any stays out of consensus.
-        self.integrity.permits(duty) && (duty != Duty::Consensus || self.store.late().is_none())
+        self.integrity.permits(duty)
+            && (duty != Duty::Consensus || self.store.withheld_late_dots().is_none())
     }
 
-    /// Adds `held` to the horizon, and journals that. Call it before removing the tombstones with those dots.
-    pub(crate) fn advance_horizon(&mut self, held: &VersionVector, output: &mut Output) {
-        self.horizon.merge(held);
+    /// Adds `dots` to the horizon, and journals that. Call it before removing the tombstones with those dots.
+    pub(crate) fn advance_horizon(&mut self, dots: &VersionVector, output: &mut Output) {
+        self.horizon.merge(dots);
         if self.has_journal() {
-            output.append.horizon(held);
+            output.append.horizon(dots);
         }
     }
 
@@ -57,7 +58,7 @@ impl Replicated {
     ///
     /// The peer must have collected a tombstone if `peer_vector` has its dot, and yet the peer sends a cell that would
     /// lose to it.
-    pub(crate) fn forget_deletes(
+    pub(crate) fn collect_tombstones_like_peer(
         &mut self,
         writes: &[Write],
         peer_vector: &VersionVector,
@@ -67,18 +68,18 @@ impl Replicated {
         for Write { stamp, seq: first_seq, cells, .. } in writes {
             for (seq, cell) in (*first_seq..).zip(cells) {
                 let is_new_value = cell.content.value().is_some()
-                    && !self.context().contains(Dot { origin: stamp.origin, seq });
+                    && !self.causal_context().contains(Dot { origin: stamp.origin, seq });
                 if !is_new_value {
                     continue;
                 }
                 for dot in self.store.covering_tombstones(*stamp, seq, cell) {
                     if peer_vector.contains(dot) {
-                        self.store.collect(dot);
+                        self.store.collect_tombstone(dot);
                         collected.insert(dot);
-                    } else if self.fold_holds(dot) {
+                    } else if self.is_folded(dot) {
                         // A fold has dropped this dot's origin from the vectors. The horizon has the fold's marker, a
                         // single dot that stands for all dropped origins, so this dot need not be added.
-                        self.store.collect(dot);
+                        self.store.collect_tombstone(dot);
                     }
                 }
             }

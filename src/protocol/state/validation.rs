@@ -35,19 +35,19 @@ impl Replicated {
     pub(crate) fn validate_origin_count(&self, writes: &[Write]) -> Result<(), ProtocolViolation> {
         // Two kinds of write do not count. During a resync none does: a full copy also has cells of origins that a fold
         // has dropped, and those origins leave the vector when the resync ends. And a write that is already part of
-        // this node's fold (`fold_holds`) does not bring its origin back into the vector.
+        // this node's fold (`is_folded`) does not bring its origin back into the vector.
         let writes = writes
             .iter()
-            .filter(|write| !self.integrity.is_resyncing() && !self.fold_holds(write.dot()));
+            .filter(|write| !self.integrity.is_resyncing() && !self.is_folded(write.dot()));
         let origins = writes.map(|write| write.stamp.origin);
         let unknown = origins.filter(|origin| self.vector.origin(*origin).is_none());
         // This set is empty for nearly every message.
         let unknown: BTreeSet<_> = unknown.collect();
-        let origins = self.vector.len() + unknown.len();
-        if unknown.is_empty() || origins <= ORIGINS_MAX {
+        let origin_count = self.vector.len() + unknown.len();
+        if unknown.is_empty() || origin_count <= ORIGINS_MAX {
             return Ok(());
         }
-        Err(ProtocolViolation::Crowd { origins })
+        Err(ProtocolViolation::Crowd { origins: origin_count })
     }
 
     /// Rejects a peer's dot that has this node's origin, but that this node never issued.
@@ -101,9 +101,9 @@ impl Replicated {
             return Err(ProtocolViolation::Runaway { theirs, ours });
         }
         let their_vector = &captured.vector;
-        let origins = self.vector.len_with(their_vector);
-        if origins > ORIGINS_MAX && !self.integrity.is_resyncing() {
-            return Err(ProtocolViolation::Crowd { origins });
+        let origin_count = self.vector.len_with(their_vector);
+        if origin_count > ORIGINS_MAX && !self.integrity.is_resyncing() {
+            return Err(ProtocolViolation::Crowd { origins: origin_count });
         }
         let last_dots = their_vector.iter().map(|(origin, held)| Dot { origin, seq: held.last() });
         self.raise_lamport(captured.lamport);

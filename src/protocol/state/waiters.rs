@@ -25,7 +25,7 @@ use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
 const LEASE_MAX: Duration = Duration::from_secs(3);
 
 /// The delay after which a key's remaining waiters are tried again, in case a woken client never came for its element.
-const RECHECK_TIME: Duration = Duration::from_millis(50);
+const RECHECK_DELAY: Duration = Duration::from_millis(50);
 
 /// The most bytes of commands that wait at one replica.
 const BYTES_MAX: usize = 64 << 20;
@@ -47,7 +47,7 @@ struct Waiter {
     command: OwnedArguments,
     /// The stored names of the command's keys.
     keys: Vec<Key>,
-    lease_end: Time,
+    lease_ends_at: Time,
 }
 
 /// The waiters of one replica.
@@ -57,7 +57,7 @@ pub(crate) struct Waiters {
     by_key: BTreeMap<Key, BTreeSet<ArrivalOrder>>,
     by_lease: BTreeSet<(Time, ArrivalOrder)>,
     /// Keys that have waiters and were written since the waiters were last polled.
-    changed: BTreeSet<Key>,
+    changed_keys: BTreeSet<Key>,
     /// When to retry the remaining waiters, and of which keys.
     recheck: Option<(Time, BTreeSet<Key>)>,
     /// The serial number of the latest waiter.
@@ -75,7 +75,7 @@ impl Waiters {
         token: Token,
         database: Database,
         wait: &Wait<'_>,
-        answered: &mut Answered,
+        outcomes: &mut Answered,
     ) {
         if wait.lease.is_zero() {
             let arguments = || wait.command.0.iter().map(|argument| argument.0);
@@ -83,38 +83,38 @@ impl Waiters {
                 |waiter: &Waiter| waiter.command.arguments().iter().eq(arguments());
             let mut same_start = self.all.range((wait.since, 0)..=(wait.since, u64::MAX));
             if let Some((arrival, _)) = same_start.find(|(_, waiter)| has_same_command(waiter)) {
-                self.answer(*arrival, LEASE_ENDED, answered);
+                self.answer(*arrival, LEASE_ENDED, outcomes);
             }
-            return answered.push((token, Outcome::answered(Answer::flag(LEASE_ENDED))));
+            return outcomes.push((token, Outcome::answered(Answer::flag(LEASE_ENDED))));
         }
         if self.bytes > BYTES_MAX {
-            return answered.push((token, Outcome::failed(Refusal::Busy)));
+            return outcomes.push((token, Outcome::failed(Refusal::Busy)));
         }
         let keys: Vec<Key> =
-            wait.command.keys().iter().map(|key| Key::from(&*database.stored(key))).collect();
+            wait.command.keys().iter().map(|key| Key::from(&*database.stored_key(key))).collect();
         self.serial += 1;
-        let (arrival, lease_end) = ((wait.since, self.serial), now + wait.lease.min(LEASE_MAX));
+        let (arrival, lease_ends_at) = ((wait.since, self.serial), now + wait.lease.min(LEASE_MAX));
         for key in &keys {
             self.by_key.entry(key.clone()).or_default().insert(arrival);
-            self.changed.insert(key.clone());
+            self.changed_keys.insert(key.clone());
         }
         let command = wait.command.to_owned_arguments();
         self.bytes += command.bytes() + size_of::<Waiter>();
-        self.by_lease.insert((lease_end, arrival));
-        self.all.insert(arrival, Waiter { token, database, command, keys, lease_end });
+        self.by_lease.insert((lease_ends_at, arrival));
+        self.all.insert(arrival, Waiter { token, database, command, keys, lease_ends_at });
     }
 
     /// Records that a cell of `key` was merged.
     #[inline]
     pub(crate) fn record_write(&mut self, key: &Key) {
         if !self.by_key.is_empty() && self.by_key.contains_key(key) {
-            self.changed.insert(key.clone());
+            self.changed_keys.insert(key.clone());
         }
     }
 
     /// Whether [`Self::poll`] has changed keys to check.
     pub(crate) fn has_changes(&self) -> bool {
-        !self.changed.is_empty()
+        !self.changed_keys.is_empty()
     }
 
     /// Returns when `poll` is next due: at the end of a lease, or for a recheck.
@@ -129,36 +129,36 @@ impl Waiters {
         store: &Store,
         now: Time,
         wall: WallTime,
-        answered: &mut Answered,
+        outcomes: &mut Answered,
     ) {
         if let Some((_, keys)) = self.recheck.take_if(|(at, _)| *at <= now) {
-            self.changed.extend(keys);
+            self.changed_keys.extend(keys);
         }
         if self.has_changes() {
-            self.wake_ready(store, now, wall, answered);
+            self.wake_ready(store, now, wall, outcomes);
         }
         while let Some((_, arrival)) =
             self.by_lease.first().copied().filter(|(lease_end, _)| *lease_end <= now)
         {
-            self.answer(arrival, LEASE_ENDED, answered);
+            self.answer(arrival, LEASE_ENDED, outcomes);
         }
     }
 
     /// Wakes every waiter after the replica has halted. The clients get the error when they retry.
-    pub(crate) fn release_all(&mut self, answered: &mut Answered) {
+    pub(crate) fn release_all(&mut self, outcomes: &mut Answered) {
         while let Some(arrival) = self.all.keys().next().copied() {
-            self.answer(arrival, RETRY, answered);
+            self.answer(arrival, RETRY, outcomes);
         }
     }
 
     /// Tries the waiters of the changed keys in a dry run, and wakes those whose commands succeed.
-    fn wake_ready(&mut self, store: &Store, now: Time, wall: WallTime, answered: &mut Answered) {
+    fn wake_ready(&mut self, store: &Store, now: Time, wall: WallTime, outcomes: &mut Answered) {
         let mut dry_run = DryRun::new(store, wall);
-        for key in std::mem::take(&mut self.changed) {
+        for key in std::mem::take(&mut self.changed_keys) {
             let mut ready = Vec::new();
             for arrival in self.by_key.get(&key).into_iter().flatten() {
                 let waiter = &self.all[arrival];
-                match dry_run.attempt(waiter.database, &waiter.command) {
+                match dry_run.try_command(waiter.database, &waiter.command) {
                     Readiness::Ready => ready.push(*arrival),
                     // A stream read has nothing new, but a later waiter may read from another position.
                     Readiness::Blocked => {}
@@ -167,21 +167,21 @@ impl Waiters {
                     Readiness::Empty => {}
                 }
             }
-            ready.into_iter().for_each(|arrival| self.answer(arrival, RETRY, answered));
+            ready.into_iter().for_each(|arrival| self.answer(arrival, RETRY, outcomes));
             // The dry run may have given this key's element to a woken client, even to a waiter of another key. That
             // client may never take it, so try the remaining waiters again later.
             if dry_run.has_written() && self.by_key.contains_key(&key) {
                 let (_, keys_to_recheck) =
-                    self.recheck.get_or_insert_with(|| (now + RECHECK_TIME, BTreeSet::new()));
+                    self.recheck.get_or_insert_with(|| (now + RECHECK_DELAY, BTreeSet::new()));
                 keys_to_recheck.insert(key);
             }
         }
     }
 
     /// Removes a waiter, and answers it with `RETRY` or `LEASE_ENDED`.
-    fn answer(&mut self, arrival: ArrivalOrder, should_retry: bool, answered: &mut Answered) {
+    fn answer(&mut self, arrival: ArrivalOrder, should_retry: bool, outcomes: &mut Answered) {
         let Some(waiter) = self.all.remove(&arrival) else { return };
-        self.by_lease.remove(&(waiter.lease_end, arrival));
+        self.by_lease.remove(&(waiter.lease_ends_at, arrival));
         self.bytes -= waiter.command.bytes() + size_of::<Waiter>();
         for key in &waiter.keys {
             let was_last_waiter = self
@@ -192,6 +192,6 @@ impl Waiters {
                 self.by_key.remove(key);
             }
         }
-        answered.push((waiter.token, Outcome::answered(Answer::flag(should_retry))));
+        outcomes.push((waiter.token, Outcome::answered(Answer::flag(should_retry))));
     }
 }

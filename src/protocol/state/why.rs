@@ -111,7 +111,7 @@ fn matches_name(field: &Field, name: Option<&[u8]>) -> bool {
     field.is_whole_key()
         || match Role::of(bytes) {
             Role::Hash | Role::Sorted => role::name(bytes) == name,
-            Role::Set => role::member(bytes).is_some_and(|(member, _)| member == name),
+            Role::Set => role::split_set_field(bytes).is_some_and(|(member, _)| member == name),
             Role::Deadline | Role::EndMarker | Role::Count | Role::List | Role::Other => false,
         }
 }
@@ -149,8 +149,11 @@ impl Replicated {
         output: &mut Output,
     ) {
         for (key, loser) in removed {
-            let unseen_dots =
-                self.store.dots_at(&key).into_iter().filter(|dot| unseen_by_peer.contains(*dot));
+            let unseen_dots = self
+                .store
+                .dots_of_key(&key)
+                .into_iter()
+                .filter(|dot| unseen_by_peer.contains(*dot));
             if self.store.live_dots(&key).into_iter().all(|dot| unseen_by_peer.contains(dot))
                 && let Some(winner) = unseen_dots.filter_map(|dot| self.store.stamp(dot)).max()
             {
@@ -164,19 +167,19 @@ impl Replicated {
         self.conflicts.iter()
     }
 
-    /// Explains the current value of `key`, or of its hash field or member `name`. `writer` looks up the node of an
+    /// Explains the current value of `key`, or of its hash field or member `name`. `writer_of` looks up the node of an
     /// origin.
-    pub(crate) fn why(
+    pub(crate) fn explain_value(
         &self,
         now: Time,
         wall: WallTime,
         key: &[u8],
         name: Option<&[u8]>,
-        writer: impl Fn(Origin) -> Writer,
+        writer_of: impl Fn(Origin) -> Writer,
     ) -> Why {
         let winner = self.store.newest_cell(key, |field| matches_name(field, name));
         let winner = winner.map(|(stamp, dot, bytes)| {
-            let writer = writer(stamp.origin);
+            let writer = writer_of(stamp.origin);
             Winner { stamp, dot, writer, bytes, ago: self.arrivals.ago(now, dot) }
         });
         let is_relevant = |entry: &&ConflictEntry| {
@@ -184,7 +187,7 @@ impl Replicated {
         };
         let losers = self.conflicts.0.iter().rev().filter(is_relevant).map(|entry| Loser {
             stamp: entry.conflict.loser,
-            writer: writer(entry.conflict.loser.origin),
+            writer: writer_of(entry.conflict.loser.origin),
             to: entry.conflict.winner,
             ago: now.since(entry.detected_at),
         });

@@ -3,8 +3,8 @@
 //! A cell's *name* is its field, and a cell is *live* unless it is a tombstone. An unpacked key, one that is not
 //! encoded as a single byte string (`record`), stores its cells in one of two forms:
 //!
-//! - A *small* key (`Form::Few`) has one vector, sorted by name. Most unpacked keys are small.
-//! - A *large* key (`Form::Many`) gives each cell a *place*: an index that stays the same when other cells are inserted
+//! - A *small* key (`Form::Small`) has one vector, sorted by name. Most unpacked keys are small.
+//! - A *large* key (`Form::Large`) gives each cell a *place*: an index that stays the same when other cells are inserted
 //!   or removed. A hash table maps names to places, and the store's dot index (`index`) maps dots to places. A write
 //!   therefore has no sort order to update, unless a read has built one (`orders`). List elements are the exception.
 //!   They are read in order and rarely overwritten, so a sorted list of names indexes them instead of the hash table.
@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use super::named::NamedPlaces;
+use super::named::CellArena;
 use super::names;
 use super::names::SortedNames;
 use super::orders::{Order, Orders};
@@ -34,15 +34,15 @@ use crate::protocol::model::stamp::Dot;
 /// The most cells of a small key, unless it still fits into a packed record (see `Cells::insert`). With 64 cells, a
 /// lookup by name takes six comparisons, and a lookup by dot is a linear scan. The limit is low in tests, so that the
 /// property tests exercise both forms.
-const FEW_MAX: usize = if cfg!(test) { 2 } else { 64 };
+const SMALL_CELLS_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
 /// A large key is compacted when it has more than this many places per cell, because removals have left most places
 /// vacant.
-const PLACES_PER_CELL_MAX: usize = 4;
+const INDEXES_PER_CELL_MAX: usize = 4;
 
 /// The counter from which large keys take their layout IDs. A *layout* here is one assignment of a key's cells to
 /// places. A key gets a new ID whenever its cells move, so a `Bookmark` with another ID is no longer valid.
-static LAYOUTS: AtomicU64 = AtomicU64::new(0);
+static NEXT_LAYOUT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// All cells of one key, except its whole-key cell.
 #[derive(Clone)]
@@ -53,20 +53,20 @@ type FieldAndCell = (Field, Cell);
 #[derive(Clone)]
 enum Form {
     /// Sorted by name.
-    Few(Vec<FieldAndCell>),
-    Many(Box<Many>),
+    Small(Vec<FieldAndCell>),
+    Large(Box<LargeKey>),
 }
 
 /// The cells of a large key.
 #[derive(Clone)]
-struct Many {
-    places: NamedPlaces,
+struct LargeKey {
+    arena: CellArena,
     /// The sum of the cells' `Cell::watch_hash` hashes, kept so that `WATCH` need not read all cells.
     watch_hash: u64,
     /// The layout ID, which changes when cells move to other places.
-    layout: u64,
+    layout_id: u64,
     /// The places of the list elements.
-    list: SortedNames,
+    list_elements: SortedNames,
     /// The places of all other cells. All adds of one set member have the same hash.
     by_name: NameIndex,
     /// The sort orders that reads have built.
@@ -82,7 +82,7 @@ impl CellPosition {
     /// Returns the place to record in the dot index. For a small key the number is meaningless there, and `find`
     /// ignores it.
     #[inline]
-    pub(super) fn place(self) -> u32 {
+    pub(super) fn cell_index(self) -> u32 {
         self.0 as u32
     }
 }
@@ -93,25 +93,25 @@ pub(super) enum Bookmark {
     /// For the sorted vector.
     AfterName(Field),
     /// For a large key.
-    AfterPlace { layout: u64, place: u32 },
+    AfterIndex { layout_id: u64, cell_index: u32 },
 }
 
 impl Default for Cells {
     fn default() -> Self {
-        Self(Form::Few(Vec::new()))
+        Self(Form::Small(Vec::new()))
     }
 }
 
 impl Cells {
     /// Creates the sorted-vector form from cells that are already sorted by name.
-    pub(super) fn sorted(all: Vec<FieldAndCell>) -> Self {
-        Self(Form::Few(all))
+    pub(super) fn from_sorted(all: Vec<FieldAndCell>) -> Self {
+        Self(Form::Small(all))
     }
 
     pub(super) fn len(&self) -> usize {
         match &self.0 {
-            Form::Few(few) => few.len(),
-            Form::Many(many) => many.list.len() + many.by_name.len(),
+            Form::Small(small) => small.len(),
+            Form::Large(large) => large.list_elements.len() + large.by_name.len(),
         }
     }
 
@@ -121,42 +121,44 @@ impl Cells {
 
     /// Whether the cells are in the form for large keys, in which inserts and removals do not move other cells.
     pub(super) fn is_large(&self) -> bool {
-        matches!(self.0, Form::Many(_))
+        matches!(self.0, Form::Large(_))
     }
 
     /// Returns the position of the cell with this name.
     pub(super) fn position_of(&self, name: &[u8]) -> Option<CellPosition> {
         match &self.0 {
-            Form::Few(few) => search(few, name).ok().map(CellPosition),
-            Form::Many(many) => many.place(name).map(|place| CellPosition(place as usize)),
+            Form::Small(small) => search(small, name).ok().map(CellPosition),
+            Form::Large(large) => {
+                large.cell_index_of(name).map(|cell_index| CellPosition(cell_index as usize))
+            }
         }
     }
 
     /// Returns the hash under which a large key indexes `name`, or `None` for a small key.
     #[inline]
     pub(super) fn hash(&self, name: &[u8]) -> Option<u64> {
-        let Form::Many(many) = &self.0 else { return None };
-        Some(many.by_name.hash(name))
+        let Form::Large(large) = &self.0 else { return None };
+        Some(large.by_name.hash(name))
     }
 
     /// Returns the probable place of a name with this hash in a large key, without comparing names.
     #[inline]
-    pub(super) fn guess_place(&self, hash: u64) -> Option<u32> {
-        let Form::Many(many) = &self.0 else { return None };
-        many.by_name.find(hash, |_| true)
+    pub(super) fn guess_cell_index(&self, hash: u64) -> Option<u32> {
+        let Form::Large(large) = &self.0 else { return None };
+        large.by_name.find(hash, |_| true)
     }
 
     #[inline]
-    pub(super) fn at_mut(&mut self, CellPosition(place): CellPosition) -> Option<&mut Cell> {
+    pub(super) fn at_mut(&mut self, CellPosition(cell_index): CellPosition) -> Option<&mut Cell> {
         match &mut self.0 {
-            Form::Few(few) => few.get_mut(place).map(|(_, cell)| cell),
-            Form::Many(many) => many.places.get_mut(place as u32).map(|(_, cell)| cell),
+            Form::Small(small) => small.get_mut(cell_index).map(|(_, cell)| cell),
+            Form::Large(large) => large.arena.get_mut(cell_index as u32).map(|(_, cell)| cell),
         }
     }
 
     #[inline]
     pub(super) fn get(&self, name: &[u8]) -> Option<&Cell> {
-        self.at_place(self.position_of(name)?.place()).map(|(_, cell)| cell)
+        self.at_index(self.position_of(name)?.cell_index()).map(|(_, cell)| cell)
     }
 
     /// Returns the cell with this name. The caller must not change its dot.
@@ -165,54 +167,56 @@ impl Cells {
         self.at_mut(position)
     }
 
-    /// Returns the name and cell with this dot. `place` comes from the dot index, and matters only for a large key.
-    pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(&[u8], &Cell)> {
+    /// Returns the name and cell with this dot. `cell_index` comes from the dot index, and matters only for a large key.
+    pub(super) fn find_by_dot(&self, dot: Dot, cell_index: u32) -> Option<(&[u8], &Cell)> {
         let is_match = |(_, cell): &(&[u8], &Cell)| cell.dot() == dot;
         match &self.0 {
-            Form::Few(few) => few.iter().map(borrowed).find(is_match),
-            Form::Many(many) => many.places.get(place).filter(is_match),
+            Form::Small(small) => small.iter().map(borrowed).find(is_match),
+            Form::Large(large) => large.arena.get(cell_index).filter(is_match),
         }
     }
 
     /// Returns the place to record in the dot index for the next inserted cell. It is 0 in a small key, whose cells
     /// have no stable places. If that insert makes the key large, the caller must write the new places of all cells to
     /// the dot index.
-    pub(super) fn next_place(&self) -> u32 {
+    pub(super) fn next_cell_index(&self) -> u32 {
         match &self.0 {
-            Form::Few(_) => 0,
-            Form::Many(many) => many.places.next(),
+            Form::Small(_) => 0,
+            Form::Large(large) => large.arena.next_index(),
         }
     }
 
     /// Iterates over the places and cells of a large key. It yields nothing for a small key.
-    pub(super) fn places(&self) -> impl Iterator<Item = (u32, &Cell)> {
-        self.iter_with_places()
+    pub(super) fn indexed_cells(&self) -> impl Iterator<Item = (u32, &Cell)> {
+        self.iter_with_indexes()
             .take_while(|_| self.is_large())
-            .map(|(place, _, cell)| (place, cell))
+            .map(|(cell_index, _, cell)| (cell_index, cell))
     }
 
     /// Iterates over all cells, with their places and names.
-    pub(super) fn iter_with_places(&self) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
-        let (few, many) = match &self.0 {
-            Form::Few(few) => (&few[..], None),
-            Form::Many(many) => (&[][..], Some(&many.places)),
+    pub(super) fn iter_with_indexes(&self) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
+        let (small, large) = match &self.0 {
+            Form::Small(small) => (&small[..], None),
+            Form::Large(large) => (&[][..], Some(&large.arena)),
         };
-        let few = (0..).zip(few).map(|(place, (field, cell))| (place, field.as_bytes(), cell));
-        few.chain(many.into_iter().flat_map(|it| it.iter_from(0)))
+        let small = (0..)
+            .zip(small)
+            .map(|(cell_index, (field, cell))| (cell_index, field.as_bytes(), cell));
+        small.chain(large.into_iter().flat_map(|it| it.iter_from(0)))
     }
 
     /// All cells, in an order that may differ between replicas.
     pub(super) fn unordered(&self) -> impl Iterator<Item = (&[u8], &Cell)> {
-        self.iter_with_places().map(|(_, field, cell)| (field, cell))
+        self.iter_with_indexes().map(|(_, field, cell)| (field, cell))
     }
 
     /// Returns the sum of the cells' `Cell::watch_hash` hashes, which changes whenever the live cells do.
     pub(super) fn watch_hash(&self) -> u64 {
         match &self.0 {
-            Form::Few(few) => {
-                few.iter().fold(0, |sum, (_, cell)| sum.wrapping_add(cell.watch_hash()))
+            Form::Small(small) => {
+                small.iter().fold(0, |sum, (_, cell)| sum.wrapping_add(cell.watch_hash()))
             }
-            Form::Many(many) => many.watch_hash,
+            Form::Large(large) => large.watch_hash,
         }
     }
 
@@ -223,44 +227,47 @@ impl Cells {
         bookmark: Option<&Bookmark>,
     ) -> impl Iterator<Item = (Bookmark, &[u8], &Cell)> {
         // Only one of the two is not empty: the rest of the sorted vector, or a large key with the place to start at.
-        let (few, many) = match (&self.0, bookmark) {
-            (Form::Few(few), Some(Bookmark::AfterName(name))) => {
-                (&few[few.partition_point(|(field, _)| field <= name)..], None)
+        let (small, large) = match (&self.0, bookmark) {
+            (Form::Small(small), Some(Bookmark::AfterName(name))) => {
+                (&small[small.partition_point(|(field, _)| field <= name)..], None)
             }
-            (Form::Few(few), _) => (&few[..], None),
-            (Form::Many(many), Some(Bookmark::AfterPlace { layout, place }))
-                if *layout == many.layout =>
+            (Form::Small(small), _) => (&small[..], None),
+            (Form::Large(large), Some(Bookmark::AfterIndex { layout_id, cell_index }))
+                if *layout_id == large.layout_id =>
             {
-                (&[][..], Some((many, place + 1)))
+                (&[][..], Some((large, cell_index + 1)))
             }
-            (Form::Many(many), _) => (&[][..], Some((many, 0))),
+            (Form::Large(large), _) => (&[][..], Some((large, 0))),
         };
-        let many = many.into_iter().flat_map(|(many, first)| {
-            many.places.iter_from(first).map(|(place, field, cell)| {
-                (Bookmark::AfterPlace { layout: many.layout, place }, field, cell)
+        let large = large.into_iter().flat_map(|(large, first)| {
+            large.arena.iter_from(first).map(|(cell_index, field, cell)| {
+                (Bookmark::AfterIndex { layout_id: large.layout_id, cell_index }, field, cell)
             })
         });
-        few.iter()
+        small
+            .iter()
             .map(|(field, cell)| (Bookmark::AfterName(field.clone()), field.as_bytes(), cell))
-            .chain(many)
+            .chain(large)
     }
 
     /// Returns the adds and removals of the set member with this prefix, in the order of their names.
-    pub(super) fn of_member(&self, prefix: &[u8]) -> SmallVec<[(&[u8], &Cell); 2]> {
+    pub(super) fn set_member_cells(&self, prefix: &[u8]) -> SmallVec<[(&[u8], &Cell); 2]> {
         let is_of_member = |field: &[u8]| role::has_set_prefix(field, prefix);
         match &self.0 {
-            Form::Few(few) => {
-                let from = few[search(few, prefix).unwrap_or_else(|index| index)..].iter();
+            Form::Small(small) => {
+                let from = small[search(small, prefix).unwrap_or_else(|index| index)..].iter();
                 // Filter again, because a peer may have written a malformed field that sorts between the member's
                 // fields.
                 let with_prefix = from.take_while(|(field, _)| field.starts_with(prefix));
                 with_prefix.map(borrowed).filter(|(field, _)| is_of_member(field)).collect()
             }
-            Form::Many(many) => {
+            Form::Large(large) => {
                 let mut found = SmallVec::<[_; 2]>::new();
                 // A search that accepts nothing visits every entry with this hash.
-                many.by_name.find(many.by_name.hash_of_prefix(prefix), |place| {
-                    found.extend(many.places.get(place).filter(|(field, _)| is_of_member(field)));
+                large.by_name.find(large.by_name.hash_of_prefix(prefix), |cell_index| {
+                    found.extend(
+                        large.arena.get(cell_index).filter(|(field, _)| is_of_member(field)),
+                    );
                     false
                 });
                 found.sort_unstable_by_key(|(field, _)| *field);
@@ -272,46 +279,53 @@ impl Cells {
 
     /// Frees a few dozen cells, as one step of an incremental drop. Returns false if nothing was left.
     pub(super) fn free_step(&mut self) -> bool {
-        let Form::Many(many) = &mut self.0 else { return false };
-        many.orders.free_step() || many.list.free_step() || many.places.free_step()
+        let Form::Large(large) = &mut self.0 else { return false };
+        large.orders.free_some()
+            || large.list_elements.free_last_leaf()
+            || large.arena.free_last_block()
     }
 
-    /// Returns the name and cell at `place`. In a small key, `place` is an index into the sorted vector.
+    /// Returns the name and cell at `cell_index`. In a small key, `cell_index` is an index into the sorted vector.
     #[inline]
-    pub(super) fn at_place(&self, place: u32) -> Option<(&[u8], &Cell)> {
+    pub(super) fn at_index(&self, cell_index: u32) -> Option<(&[u8], &Cell)> {
         match &self.0 {
-            Form::Few(few) => few.get(place as usize).map(borrowed),
-            Form::Many(many) => many.places.get(place),
+            Form::Small(small) => small.get(cell_index as usize).map(borrowed),
+            Form::Large(large) => large.arena.get(cell_index),
         }
     }
 
     /// Returns a sort order of a large key's live cells, building it if needed. Returns `None` for a small key.
     pub(super) fn order(&self, by: Order) -> Option<&SortedNames> {
         match &self.0 {
-            Form::Few(_) => None,
-            Form::Many(many) => Some(many.orders.get(by, self.iter_with_places())),
+            Form::Small(_) => None,
+            Form::Large(large) => Some(large.orders.get(by, self.iter_with_indexes())),
         }
     }
 
-    /// Whether a read can use this order without building it first. `elements` is the number of live list elements.
-    pub(super) fn has_order(&self, by: Order, elements: usize) -> bool {
-        let Form::Many(many) = &self.0 else { return true };
-        // `Order::List` is the order of list elements. If none is a tombstone, `list` already has that order.
-        (by == Order::List && many.list.len() == elements) || many.orders.has(by)
+    /// Whether a read can use this order without building it first. `live_element_count` is the number of live list elements.
+    pub(super) fn has_order(&self, by: Order, live_element_count: usize) -> bool {
+        let Form::Large(large) = &self.0 else { return true };
+        // `Order::List` is the order of list elements. If none is a tombstone, `list_elements` already has that order.
+        (by == Order::List && large.list_elements.len() == live_element_count)
+            || large.orders.has(by)
     }
 
     /// Iterates in order over the live list elements. The caller passes their number as `live_count`. If it equals the
     /// number of stored elements, there are no tombstones to skip, and no further order has to be built. Returns `None`
     /// for a small key that also has tombstones or other cells.
-    pub(super) fn elements(&self, live_count: usize) -> Option<Range<'_>> {
-        let (order, places) = match &self.0 {
-            Form::Few(few) => return (few.len() == live_count).then(|| Range::Few(few.iter())),
-            Form::Many(many) if many.list.len() == live_count => (&many.list, &many.places),
-            Form::Many(many) => {
-                (many.orders.get(Order::List, self.iter_with_places()), &many.places)
+    pub(super) fn list_elements(&self, live_count: usize) -> Option<Range<'_>> {
+        let (order, arena) = match &self.0 {
+            Form::Small(small) => {
+                return (small.len() == live_count).then(|| Range::Small(small.iter()));
+            }
+            Form::Large(large) if large.list_elements.len() == live_count => {
+                (&large.list_elements, &large.arena)
+            }
+            Form::Large(large) => {
+                (large.orders.get(Order::List, self.iter_with_indexes()), &large.arena)
             }
         };
-        Some(Range::Many(order.range(Bound::Unbounded, Bound::Unbounded), places))
+        Some(Range::Large(order.range(Bound::Unbounded, Bound::Unbounded), arena))
     }
 
     /// Inserts a cell under a new name. Returns true if that has made the key large, so that all its cells have new
@@ -319,7 +333,7 @@ impl Cells {
     ///
     /// `hasher` protects large keys against hash flooding. `may_pack` says that the key still fits into a *packed
     /// record*, the compact encoding in `record`. Only the sorted vector can be packed, so the key then keeps that form
-    /// even above `FEW_MAX`.
+    /// even above `SMALL_CELLS_MAX`.
     pub(super) fn insert(
         &mut self,
         field: Field,
@@ -328,22 +342,22 @@ impl Cells {
         may_pack: bool,
     ) -> bool {
         match &mut self.0 {
-            Form::Few(few) => {
-                let index = search(few, &field).unwrap_or_else(|index| index);
+            Form::Small(small) => {
+                let index = search(small, &field).unwrap_or_else(|index| index);
                 // Grow by a quarter instead of doubling, to waste little memory in each of many small keys.
-                if few.len() == few.capacity() {
-                    few.reserve_exact(1 + few.len() / 4);
+                if small.len() == small.capacity() {
+                    small.reserve_exact(1 + small.len() / 4);
                 }
-                few.insert(index, (field, cell));
-                let is_large = few.len() > FEW_MAX && !may_pack;
+                small.insert(index, (field, cell));
+                let is_large = small.len() > SMALL_CELLS_MAX && !may_pack;
                 if is_large {
-                    let few = std::mem::take(few);
-                    self.0 = Form::Many(Box::new(Many::of(few, hasher.clone())));
+                    let small = std::mem::take(small);
+                    self.0 = Form::Large(Box::new(LargeKey::of(small, hasher.clone())));
                 }
                 is_large
             }
-            Form::Many(many) => {
-                many.insert(&field, cell);
+            Form::Large(large) => {
+                large.insert(&field, cell);
                 false
             }
         }
@@ -352,15 +366,15 @@ impl Cells {
     /// Replaces a cell by another version with the same name, and returns the old version.
     pub(super) fn replace(
         &mut self,
-        CellPosition(place): CellPosition,
+        CellPosition(cell_index): CellPosition,
         cell: Cell,
     ) -> Option<Cell> {
         match &mut self.0 {
-            Form::Few(few) => Some(std::mem::replace(&mut few.get_mut(place)?.1, cell)),
-            Form::Many(many) => {
-                let (field, stored) = many.places.get_mut(place as u32)?;
-                many.orders.replace(field, stored, &cell, place as u32);
-                many.watch_hash = many
+            Form::Small(small) => Some(std::mem::replace(&mut small.get_mut(cell_index)?.1, cell)),
+            Form::Large(large) => {
+                let (field, stored) = large.arena.get_mut(cell_index as u32)?;
+                large.orders.replace(field, stored, &cell, cell_index as u32);
+                large.watch_hash = large
                     .watch_hash
                     .wrapping_sub(stored.watch_hash())
                     .wrapping_add(cell.watch_hash());
@@ -371,16 +385,16 @@ impl Cells {
 
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<Cell> {
         match &mut self.0 {
-            Form::Few(few) => Some(few.remove(search(few, name).ok()?).1),
-            Form::Many(many) => many.remove(name),
+            Form::Small(small) => Some(small.remove(search(small, name).ok()?).1),
+            Form::Large(large) => large.remove(name),
         }
     }
 
     /// Keeps only the cells for which `keep` returns true. It is called once for each cell.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&[u8], &Cell) -> bool) {
         match &mut self.0 {
-            Form::Few(few) => few.retain(|(field, cell)| keep(field, cell)),
-            Form::Many(_) => {
+            Form::Small(small) => small.retain(|(field, cell)| keep(field, cell)),
+            Form::Large(_) => {
                 let removed = self.unordered().filter(|(field, cell)| !keep(field, cell));
                 let removed: Vec<Field> = removed.map(|(field, _)| Field::new(field)).collect();
                 if removed.len() == self.len() {
@@ -397,10 +411,10 @@ impl Cells {
     /// [`Order::Name`] includes.
     pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Range<'_> {
         match &self.0 {
-            Form::Few(few) => {
+            Form::Small(small) => {
                 // Returns the indexes just before and just after a name. They are equal if no cell has the name.
                 let around = |name: &[u8]| {
-                    search(few, name)
+                    search(small, name)
                         .map_or_else(|index| (index, index), |index| (index, index + 1))
                 };
                 let from = match from {
@@ -409,15 +423,15 @@ impl Cells {
                     Bound::Excluded(name) => around(name).1,
                 };
                 let to = match to {
-                    Bound::Unbounded => few.len(),
+                    Bound::Unbounded => small.len(),
                     Bound::Included(name) => around(name).1,
                     Bound::Excluded(name) => around(name).0,
                 };
-                Range::Few(few.get(from..to).unwrap_or_default().iter())
+                Range::Small(small.get(from..to).unwrap_or_default().iter())
             }
-            Form::Many(many) => Range::Many(
-                many.orders.get(Order::Name, self.iter_with_places()).range(from, to),
-                &many.places,
+            Form::Large(large) => Range::Large(
+                large.orders.get(Order::Name, self.iter_with_indexes()).range(from, to),
+                &large.arena,
             ),
         }
     }
@@ -428,18 +442,18 @@ impl Cells {
     /// Returns true if the key stays large and its cells have new places, which the caller must write to the dot index.
     /// Returns false for a key that has become small, because a small key has no places.
     pub(super) fn compact(&mut self, may_pack: bool) -> bool {
-        let cells = self.len();
-        let Form::Many(many) = &mut self.0 else { return false };
-        if cells <= FEW_MAX / 2 || may_pack {
-            let mut few = many.take_all();
-            few.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-            self.0 = Form::Few(few);
+        let cell_count = self.len();
+        let Form::Large(large) = &mut self.0 else { return false };
+        if cell_count <= SMALL_CELLS_MAX / 2 || may_pack {
+            let mut small = large.take_all();
+            small.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+            self.0 = Form::Small(small);
             return false;
         }
-        let is_sparse = cells * PLACES_PER_CELL_MAX < many.places.len();
+        let is_sparse = cell_count * INDEXES_PER_CELL_MAX < large.arena.len();
         if is_sparse {
-            let hasher = many.by_name.hasher.clone();
-            **many = Many::of(many.take_all(), hasher);
+            let hasher = large.by_name.hasher.clone();
+            **large = LargeKey::of(large.take_all(), hasher);
         }
         is_sparse
     }
@@ -447,8 +461,8 @@ impl Cells {
 
 /// Returns the index of the name in a sorted vector, or else the index at which to insert it.
 #[inline]
-fn search(few: &[FieldAndCell], name: &[u8]) -> Result<usize, usize> {
-    few.binary_search_by(|(field, _)| field.as_bytes().cmp(name))
+fn search(small: &[FieldAndCell], name: &[u8]) -> Result<usize, usize> {
+    small.binary_search_by(|(field, _)| field.as_bytes().cmp(name))
 }
 
 #[inline]
@@ -456,45 +470,47 @@ fn borrowed((field, cell): &FieldAndCell) -> (&[u8], &Cell) {
     (field, cell)
 }
 
-impl Many {
+impl LargeKey {
     /// Builds a large key, with a new layout.
     fn of(cells: Vec<FieldAndCell>, hasher: FixedState) -> Self {
-        let layout = LAYOUTS.fetch_add(1, Ordering::Relaxed);
-        let (places, list) = (NamedPlaces::default(), SortedNames::default());
+        let layout_id = NEXT_LAYOUT_ID.fetch_add(1, Ordering::Relaxed);
+        let (arena, list) = (CellArena::default(), SortedNames::default());
         let (by_name, orders) = (NameIndex::new(hasher), Orders::default());
-        let mut many = Self { places, watch_hash: 0, layout, list, by_name, orders };
-        cells.into_iter().for_each(|(field, cell)| many.insert(&field, cell));
-        many
+        let mut large =
+            Self { arena, watch_hash: 0, layout_id, list_elements: list, by_name, orders };
+        cells.into_iter().for_each(|(field, cell)| large.insert(&field, cell));
+        large
     }
 
-    fn place(&self, name: &[u8]) -> Option<u32> {
+    fn cell_index_of(&self, name: &[u8]) -> Option<u32> {
         if !is_hashed(name) {
-            return self.list.get(name);
+            return self.list_elements.get(name);
         }
-        let is_match = |place| self.places.get(place).is_some_and(|(field, _)| field == name);
+        let is_match =
+            |cell_index| self.arena.get(cell_index).is_some_and(|(field, _)| field == name);
         self.by_name.find(self.by_name.hash(name), is_match)
     }
 
     fn insert(&mut self, field: &Field, cell: Cell) {
-        let place = self.places.next();
+        let cell_index = self.arena.next_index();
         if is_hashed(field) {
-            self.by_name.insert(field, place, &self.places);
+            self.by_name.insert(field, cell_index, &self.arena);
         } else {
-            self.list.insert(field.clone(), place);
+            self.list_elements.insert(field.clone(), cell_index);
         }
-        self.orders.insert(field, &cell, place);
+        self.orders.insert(field, &cell, cell_index);
         self.watch_hash = self.watch_hash.wrapping_add(cell.watch_hash());
-        self.places.put(field, cell);
+        self.arena.put(field, cell);
     }
 
     fn remove(&mut self, name: &[u8]) -> Option<Cell> {
-        let place = self.place(name)?;
+        let cell_index = self.cell_index_of(name)?;
         if is_hashed(name) {
-            self.by_name.remove(name, place);
+            self.by_name.remove(name, cell_index);
         } else {
-            self.list.remove(name);
+            self.list_elements.remove(name);
         }
-        let cell = self.places.take(place)?;
+        let cell = self.arena.take(cell_index)?;
         self.orders.remove(name, &cell);
         self.watch_hash = self.watch_hash.wrapping_sub(cell.watch_hash());
         Some(cell)
@@ -502,12 +518,12 @@ impl Many {
 
     /// Removes and returns all cells. List elements come in order, which makes them cheap to insert again.
     fn take_all(&mut self) -> Vec<FieldAndCell> {
-        let (list, count) = (std::mem::take(&mut self.list), self.places.len() as u32);
+        let (list, count) = (std::mem::take(&mut self.list_elements), self.arena.len() as u32);
         // Visit the list's places first, and then all places. The list's are vacant by then, so no cell is taken twice.
-        let places = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
-        places
-            .filter_map(|place| {
-                Some((Field::new(self.places.get(place)?.0), self.places.take(place)?))
+        let cell_indexes = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
+        cell_indexes
+            .filter_map(|cell_index| {
+                Some((Field::new(self.arena.get(cell_index)?.0), self.arena.take(cell_index)?))
             })
             .collect()
     }
@@ -520,14 +536,14 @@ fn is_hashed(name: &[u8]) -> bool {
 
 /// An iterator over cells in the order of their names.
 pub(super) enum Range<'a> {
-    Few(std::slice::Iter<'a, FieldAndCell>),
+    Small(std::slice::Iter<'a, FieldAndCell>),
     /// The places in the order of the names, and the cells that they refer to.
-    Many(names::Range<'a>, &'a NamedPlaces),
+    Large(names::Range<'a>, &'a CellArena),
 }
 
 impl Default for Range<'_> {
     fn default() -> Self {
-        Self::Few([].iter())
+        Self::Small([].iter())
     }
 }
 
@@ -536,15 +552,15 @@ impl<'a> Iterator for Range<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.next().map(borrowed),
-            Self::Many(names, places) => places.get(names.next()?),
+            Self::Small(small) => small.next().map(borrowed),
+            Self::Large(names, arena) => arena.get(names.next()?),
         }
     }
 
     fn nth(&mut self, number: usize) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.nth(number).map(borrowed),
-            Self::Many(names, places) => places.get(names.nth(number)?),
+            Self::Small(small) => small.nth(number).map(borrowed),
+            Self::Large(names, arena) => arena.get(names.nth(number)?),
         }
     }
 }
@@ -552,15 +568,15 @@ impl<'a> Iterator for Range<'a> {
 impl DoubleEndedIterator for Range<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.next_back().map(borrowed),
-            Self::Many(names, places) => places.get(names.next_back()?),
+            Self::Small(small) => small.next_back().map(borrowed),
+            Self::Large(names, arena) => arena.get(names.next_back()?),
         }
     }
 
     fn nth_back(&mut self, number: usize) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.nth_back(number).map(borrowed),
-            Self::Many(names, places) => places.get(names.nth_back(number)?),
+            Self::Small(small) => small.nth_back(number).map(borrowed),
+            Self::Large(names, arena) => arena.get(names.nth_back(number)?),
         }
     }
 }
@@ -594,11 +610,11 @@ mod tests {
             let dot = new.dot();
             match self.cells.position_of(field.as_bytes()) {
                 Some(position) => {
-                    self.places.insert(dot, position.place());
+                    self.places.insert(dot, position.cell_index());
                     self.cells.replace(position, new).unwrap();
                 }
                 None => {
-                    self.places.insert(dot, self.cells.next_place());
+                    self.places.insert(dot, self.cells.next_cell_index());
                     if self.cells.insert(field.clone(), new, &FixedState::with_seed(7), false) {
                         self.reindex();
                     }
@@ -607,7 +623,7 @@ mod tests {
         }
 
         fn reindex(&mut self) {
-            self.places.extend(self.cells.places().map(|(place, cell)| (cell.dot(), place)));
+            self.places.extend(self.cells.indexed_cells().map(|(place, cell)| (cell.dot(), place)));
         }
 
         fn compact(&mut self) {
@@ -618,7 +634,7 @@ mod tests {
 
         fn find(&self, dot: Dot) -> Option<&[u8]> {
             let place = self.places.get(&dot).copied().unwrap_or_default();
-            self.cells.find(dot, place).map(|(field, _)| field)
+            self.cells.find_by_dot(dot, place).map(|(field, _)| field)
         }
     }
 
@@ -675,7 +691,7 @@ mod tests {
                     (Bound::Included(from.as_bytes()), Bound::Excluded(to.as_bytes())),
                     (Bound::Excluded(from.as_bytes()), Bound::Unbounded),
                 ];
-                let elements = cells.elements(model.len()).filter(|_| role == b'l');
+                let elements = cells.list_elements(model.len()).filter(|_| role == b'l');
                 prop_assert!(elements.is_none_or(|all| all.map(|it| it.0).eq(model.keys().map(Field::as_bytes))));
                 for (from, to) in bounds.into_iter().filter(|_| role != b'l') {
                     let wanted: Vec<_> = model.range::<[u8], _>((from, to)).map(|it| it.0.as_bytes()).collect();
@@ -700,8 +716,8 @@ mod tests {
             indexed.compact();
         }
         let cells = &indexed.cells;
-        let Form::Many(many) = &cells.0 else { panic!("ten are many here") };
-        assert!(many.places.len() <= 10 * PLACES_PER_CELL_MAX, "{}", many.places.len());
+        let Form::Large(large) = &cells.0 else { panic!("ten are many here") };
+        assert!(large.arena.len() <= 10 * INDEXES_PER_CELL_MAX, "{}", large.arena.len());
         let left: Vec<u64> = cells
             .range(Bound::Unbounded, Bound::Unbounded)
             .map(|(_, cell)| cell.dot().seq)

@@ -4,7 +4,7 @@
 //! still saw the key as live, such as a delayed `PERSIST`. To establish that, each member publishes a *claim* in a
 //! reserved key. A claim consists of watermarks: times and version vectors that only advance, unless clocks are set
 //! back. It has three parts, and a member advances each part only after it has the previous one from all members:
-//! 1. `clock_floor` and `held`: "my clock has reached this time, and all members have these dots."
+//! 1. `clock_floor` and `stable_dots`: "my clock has reached this time, and all members have these dots."
 //! 2. `purgeable`: "every member knows that these keys have expired."
 //! 3. `agreed`: "every member has declared these keys purgeable." A key is purged once all members list it here.
 //!
@@ -31,35 +31,35 @@ pub(crate) struct Purgeable {
 
 /// The expiry watermarks that one member has published.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct ExpiryClaim {
+pub(crate) struct ExpiryWatermarks {
     /// The member evaluates all further requests at this time or later, unless its clock is set back.
     pub(crate) clock_floor: WallTime,
     /// The dots that all members hold. The member admits no peer that lacks them.
-    pub(crate) held: VersionVector,
+    pub(crate) stable_dots: VersionVector,
     /// The keys that this member considers purgeable.
     pub(crate) purgeable: Purgeable,
     /// The keys that all members have declared purgeable, as far as this member knows.
     pub(crate) agreed: Purgeable,
     /// Whether the member is short of memory. The others then shorten their `GRACE` for the keys that expire by
     /// `clock_floor`, so that those are purged sooner.
-    pub(crate) urgent: bool,
+    pub(crate) is_short_of_memory: bool,
 }
 
-/// The variable-length part of an encoded claim: `held`, the dots of `purgeable`, the dots of `agreed`, and `urgent`.
-/// Claims of release 0.1.0 lack `urgent`.
+/// The variable-length part of an encoded claim: `stable_dots`, the dots of `purgeable`, the dots of `agreed`, and `is_short_of_memory`.
+/// Claims of release 0.1.0 lack `is_short_of_memory`.
 #[derive(Serialize, Deserialize)]
 struct Tail(VersionVector, VersionVector, VersionVector, #[serde(default)] bool);
 
-impl ExpiryClaim {
+impl ExpiryWatermarks {
     /// Encodes the claim as three timestamps of 8 bytes each, followed by a [`Tail`] in MessagePack.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let times = [self.clock_floor, self.purgeable.until, self.agreed.until];
         let mut bytes = times.map(|time| time.0.to_be_bytes()).concat();
         let tail = Tail(
-            self.held.to_send(),
+            self.stable_dots.to_send(),
             self.purgeable.dots.to_send(),
             self.agreed.dots.to_send(),
-            self.urgent,
+            self.is_short_of_memory,
         );
         msgpack::append(&mut bytes, &tail);
         bytes
@@ -70,24 +70,31 @@ impl ExpiryClaim {
         let (clock_floor, rest) = bytes.split_first_chunk::<8>()?;
         let (purgeable, rest) = rest.split_first_chunk::<8>()?;
         let (agreed, tail) = rest.split_first_chunk::<8>()?;
-        let Tail(held, purgeable_dots, agreed_dots, urgent) = msgpack::decode(tail).ok()?;
+        let Tail(stable_dots, purgeable_dots, agreed_dots, is_short_of_memory) =
+            msgpack::decode(tail).ok()?;
         let time = |bytes: &[u8; 8]| WallTime(u64::from_be_bytes(*bytes));
         let purgeable = Purgeable { until: time(purgeable), dots: purgeable_dots };
         let agreed = Purgeable { until: time(agreed), dots: agreed_dots };
-        Some(Self { clock_floor: time(clock_floor), held, purgeable, agreed, urgent })
+        Some(Self {
+            clock_floor: time(clock_floor),
+            stable_dots,
+            purgeable,
+            agreed,
+            is_short_of_memory,
+        })
     }
 
     /// Whether every watermark of this claim has advanced at least as far as in `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.clock_floor >= other.clock_floor
-            && self.held.covers_across_folds(&other.held)
+            && self.stable_dots.covers_across_folds(&other.stable_dots)
             && self.purgeable.covers(&other.purgeable)
             && self.agreed.covers(&other.agreed)
     }
 
     /// Reads only `purgeable.until` from an encoded claim: the time up to which all members know that keys have
     /// expired. It is rounded down to a bucket boundary of the TTL index (`deadlines`).
-    pub(crate) fn decode_watermark(bytes: &[u8]) -> Option<WallTime> {
+    pub(crate) fn decode_purgeable_until(bytes: &[u8]) -> Option<WallTime> {
         // It is the second of the three timestamps.
         let until = bytes.get(8..16)?.try_into().ok()?;
         Some(bucket_floor(WallTime(u64::from_be_bytes(until))))
@@ -99,7 +106,7 @@ impl Purgeable {
     pub(crate) fn intersection(all: impl Iterator<Item = Self>) -> Option<Self> {
         all.reduce(|one, other| Self {
             until: one.until.min(other.until),
-            dots: one.dots.meet(&other.dots),
+            dots: one.dots.intersection_across_folds(&other.dots),
         })
     }
 
@@ -118,18 +125,18 @@ impl Purgeable {
             return;
         }
         self.until = self.until.max(other.until);
-        self.dots.join(&other.dots);
+        self.dots.merge_across_folds(&other.dots);
     }
 }
 
 /// The reserved key that stores the claims, one cell per member.
-pub(crate) const CLAIMS_KEY: &[u8] = b"\0quorumor/passed";
+pub(crate) const WATERMARKS_KEY: &[u8] = b"\0quorumor/passed";
 
 /// How long a key is kept after it expires, unless a member is short of memory. It exceeds both the clock skew within a
 /// cluster and the backward steps of clock synchronization.
 pub const GRACE: Duration = Duration::from_secs(60);
 
 /// Whether `key` is the key that stores the claims.
-pub(crate) fn is_claims_key(key: &[u8]) -> bool {
-    key == CLAIMS_KEY
+pub(crate) fn is_watermarks_key(key: &[u8]) -> bool {
+    key == WATERMARKS_KEY
 }

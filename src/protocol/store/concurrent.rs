@@ -56,8 +56,8 @@ pub(super) enum ConflictSearch {
     /// The search is complete, and has found this conflicting cell, if any.
     Done(Option<Loser>),
     /// The key is too large to search cell by cell. No late writes are involved, so the search can be limited to the
-    /// cells that this replica wrote (rule 1). The caller must unlock the key and then call `Store::find_own_conflict`.
-    AmongOwn,
+    /// cells that this replica wrote (rule 1). The caller must unlock the key and then call `Store::find_conflict_with_local_writes`.
+    SearchLocalWrites,
 }
 
 impl LocalCausality {
@@ -68,7 +68,7 @@ impl LocalCausality {
 
     /// Whether the writer of the `stored` cell had certainly not seen the `new` cell, which arrives only now. That is
     /// so if this replica wrote `stored` (rule 1), or if `new` is a late write from an earlier epoch (rule 2).
-    pub(super) fn has_missed(&self, stored: &Cell, new: &Cell) -> bool {
+    pub(super) fn writer_had_missed(&self, stored: &Cell, new: &Cell) -> bool {
         self.wrote(stored.dot())
             || (self.is_merging_late && stored.stamp().epoch > new.stamp().epoch)
     }
@@ -76,17 +76,17 @@ impl LocalCausality {
 
 impl Indexes {
     /// Returns the dots of this replica's late writes, which a write of a later epoch may not have seen. They are in
-    /// `late` while the cluster still lacks them, and in `released_late` once this replica lets gossip spread them.
+    /// `withheld_late_dots` while the cluster still lacks them, and in `released_late_dots` once this replica lets gossip spread them.
     pub(super) fn late_dots(&self) -> Option<&VersionVector> {
-        self.late.as_ref().or(self.released_late.as_ref())
+        self.withheld_late_dots.as_ref().or(self.released_late_dots.as_ref())
     }
 
     /// Whether it is worth searching for a conflict of a new cell with this stamp. Every rule needs either a stored
-    /// cell with a greater stamp, or late writes of this replica that the cluster still lacks. `newest` is the greatest
+    /// cell with a greater stamp, or late writes of this replica that the cluster still lacks. `greatest_stamp` is the greatest
     /// stamp merged so far. A replica's own new write has a greater one, so it normally skips the search.
     #[inline]
     pub(super) fn may_conflict(&self, stamp: Stamp) -> bool {
-        Some(stamp) < self.newest || self.late.is_some()
+        Some(stamp) < self.greatest_stamp || self.withheld_late_dots.is_some()
     }
 
     /// Whether two cells of one key are provably concurrent, by rule 1 or 2 in the module's documentation.
@@ -94,10 +94,10 @@ impl Indexes {
         let (stored_stamp, new_stamp) = (stored.stamp(), new.stamp());
         // Whether the writer with the higher stamp is known not to have seen the other cell.
         let was_missed = if stored_stamp > new_stamp {
-            self.causality.has_missed(stored, new)
+            self.causality.writer_had_missed(stored, new)
         } else {
             // Rule 2, at the replica that made the late write: `new` comes from a cluster that lacks `stored`.
-            self.late.as_ref().is_some_and(|late| late.contains(stored.dot()))
+            self.withheld_late_dots.as_ref().is_some_and(|late| late.contains(stored.dot()))
         };
         was_missed
             && stored_stamp.origin != new_stamp.origin
@@ -129,7 +129,8 @@ impl Fields {
     /// Whether a cell of this role has just added a second type to the key: it is the only live cell of its role, and
     /// the key has values of another type.
     fn is_new_type(&self, role: Role) -> bool {
-        self.live(role) == 1 && VALUE_ROLES.iter().any(|it| *it != role && self.live(*it) > 0)
+        self.live_count(role) == 1
+            && VALUE_ROLES.iter().any(|it| *it != role && self.live_count(*it) > 0)
     }
 }
 
@@ -145,7 +146,7 @@ impl Entry {
             || fields.is_new_type(role);
         if !affects_whole_key {
             // An ordinary element can conflict only with the whole-key cell, the deadline or an end marker.
-            let names = [&[][..], &role::DEADLINE_NAME].into_iter();
+            let names = [&[][..], &role::DEADLINE_FIELD_BYTES].into_iter();
             let whole_and_deadline = names.filter_map(|name| Some((name, self.cell(name)?)));
             let end_markers = fields.end_markers().map(|(_, name, cell)| (name, cell));
             return ConflictSearch::Done(oldest_conflict(
@@ -154,8 +155,11 @@ impl Entry {
                 indexes,
             ));
         }
-        if fields.cells.is_large() && indexes.late.is_none() && !indexes.causality.is_merging_late {
-            ConflictSearch::AmongOwn
+        if fields.cells.is_large()
+            && indexes.withheld_late_dots.is_none()
+            && !indexes.causality.is_merging_late
+        {
+            ConflictSearch::SearchLocalWrites
         } else {
             ConflictSearch::Done(oldest_conflict(self.cells(), (field, new), indexes))
         }
@@ -231,7 +235,7 @@ impl Store {
     ///
     /// The merge itself may miss that. A causal context lists only the last dot of each origin. If the element is B's
     /// write 5, and B's write 6 to the key arrived before the rename, the context lists 6 and so appears to include 5.
-    pub(in crate::protocol) fn own_replacement(
+    pub(in crate::protocol) fn superseding_local_write(
         &self,
         key: &Key,
         field: &[u8],
@@ -241,46 +245,58 @@ impl Store {
             return None;
         }
         let entry = self.map.get(key)?;
-        let own_stamp =
-            entry.view().whole().filter(|it| self.indexes.causality.wrote(it.dot()))?.stamp();
-        (own_stamp > stamp && own_stamp.origin != stamp.origin).then_some(own_stamp)
+        let local_stamp = entry
+            .view()
+            .whole_key_cell()
+            .filter(|it| self.indexes.causality.wrote(it.dot()))?
+            .stamp();
+        (local_stamp > stamp && local_stamp.origin != stamp.origin).then_some(local_stamp)
     }
 
-    /// Finishes a search that returned `ConflictSearch::AmongOwn`, for the new cell at `field` with `stamp`. By rule 1,
+    /// Finishes a search that returned `ConflictSearch::SearchLocalWrites`, for the new cell at `field` with `stamp`. By rule 1,
     /// only the cells that this replica wrote with greater stamps matter. This reads either those cells, in all keys,
     /// or all cells of this key, whichever are fewer. An `EXPIRE` of a large key therefore stays cheap.
-    pub(super) fn find_own_conflict(&self, key: &Key, field: &[u8], stamp: Stamp) -> Option<Loser> {
-        let own_dots = self.own_dots_above(key, stamp);
+    pub(super) fn find_conflict_with_local_writes(
+        &self,
+        key: &Key,
+        field: &[u8],
+        stamp: Stamp,
+    ) -> Option<Loser> {
+        let local_dots = self.local_dots_above(key, stamp);
         let entry = self.map.get(key)?;
         let entry = entry.unpacked();
         let new = (field, entry.cell(field)?);
-        let Some(own_dots) = own_dots else {
+        let Some(local_dots) = local_dots else {
             return oldest_conflict(entry.cells(), new, &self.indexes);
         };
         // Returns the cell with this dot if it belongs to `key`. The dot index gives the number of the cell's key
-        // (`slot`), and the cell's position in that key (`place`).
+        // (`key_id`), and the cell's position in that key (`cell_index`).
         let cell_in_key = |dot| {
-            let location =
-                self.indexes.index.location(dot).filter(|location| location.slot == entry.slot)?;
-            entry.find(dot, location.place)
+            let location = self
+                .indexes
+                .dot_index
+                .location(dot)
+                .filter(|location| location.key_id == entry.key_id)?;
+            entry.find_by_dot(dot, location.cell_index)
         };
-        oldest_conflict(own_dots.into_iter().filter_map(cell_in_key), new, &self.indexes)
+        oldest_conflict(local_dots.into_iter().filter_map(cell_in_key), new, &self.indexes)
     }
 
     /// Returns the dots of the cells that this replica wrote with stamps above `stamp`, in any key. Returns `None` if
     /// there are at least as many as `key` has cells, because reading the key is then cheaper.
-    pub(super) fn own_dots_above(&self, key: &Key, stamp: Stamp) -> Option<Vec<Dot>> {
-        let key_cells = self.map.get(key)?.view().field_count();
+    pub(super) fn local_dots_above(&self, key: &Key, stamp: Stamp) -> Option<Vec<Dot>> {
+        let key_cell_count = self.map.get(key)?.view().field_count();
         // An origin's stamps rise with its sequence numbers, so walk back from its last dot.
         let dots_above_stamp = |last: &Dot| {
-            let (origin, index) = (last.origin, &self.indexes.index);
+            let (origin, index) = (last.origin, &self.indexes.dot_index);
             let previous = move |seq: &u64| index.previous(origin, *seq);
             std::iter::successors(previous(&last.seq.saturating_add(1)), previous)
                 .map(move |seq| Dot { origin, seq })
                 .take_while(|dot| self.stamp(*dot) > Some(stamp))
         };
         let last_dots = self.indexes.causality.last_own_dots.iter();
-        let own_dots: Vec<_> = last_dots.flat_map(dots_above_stamp).take(key_cells).collect();
-        (own_dots.len() < key_cells).then_some(own_dots)
+        let local_dots: Vec<_> =
+            last_dots.flat_map(dots_above_stamp).take(key_cell_count).collect();
+        (local_dots.len() < key_cell_count).then_some(local_dots)
     }
 }

@@ -7,7 +7,7 @@
 //! bucket keeps the sum of the hashes of its keys' cells. The *watermark* is the time up to which keys have expired at
 //! all members, and the buckets up to it are excluded from the fingerprint.
 //!
-//! A key is identified by its `Slot`, the number that the store has given it. That is neither a hash slot nor a log
+//! A key is identified by its `KeyId`, the number that the store has given it. That is neither a hash slot nor a log
 //! slot.
 //!
 //! Invariant: the index depends only on the stored cells. So does the excluded part of the fingerprint, because the
@@ -18,7 +18,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::Fingerprint;
-use super::index::Slot;
+use super::index::KeyId;
 use crate::protocol::model::database::{DATABASE_INDEXES, Database};
 use crate::protocol::model::time::WallTime;
 
@@ -43,9 +43,9 @@ pub(super) struct TtlEntry {
 /// The totals of the keys in one bucket.
 #[derive(Clone, Copy, Default, Debug)]
 struct TtlBucket {
-    keys: usize,
+    key_count: usize,
     /// The number of keys with a value, by database.
-    live: [u32; DATABASE_INDEXES],
+    live_counts: [u32; DATABASE_INDEXES],
     hash_sum: Fingerprint,
 }
 
@@ -53,10 +53,10 @@ struct TtlBucket {
 #[derive(Default, Debug)]
 pub(super) struct Deadlines {
     /// Maps each key's (deadline, slot) to its database, or to `None` if the key has no value.
-    keys: BTreeMap<(u64, Slot), Option<Database>>,
+    keys: BTreeMap<(u64, KeyId), Option<Database>>,
     buckets: BTreeMap<u64, TtlBucket>,
     /// The number of listed keys with a value, expired or not, by database.
-    live: [usize; DATABASE_INDEXES],
+    live_counts: [usize; DATABASE_INDEXES],
     /// The number of the last bucket that has expired at all members.
     watermark_bucket: u64,
     /// The hash sum of the buckets up to and including `watermark_bucket`.
@@ -74,8 +74,13 @@ fn bucket_of(deadline: u64) -> u64 {
 }
 
 impl Deadlines {
-    /// Updates the entry of the key in `slot`. `None` means that the key has no deadline.
-    pub(super) fn update(&mut self, slot: Slot, before: Option<TtlEntry>, after: Option<TtlEntry>) {
+    /// Updates the entry of the key in `key_id`. `None` means that the key has no deadline.
+    pub(super) fn update(
+        &mut self,
+        key_id: KeyId,
+        before: Option<TtlEntry>,
+        after: Option<TtlEntry>,
+    ) {
         if before == after {
             return;
         }
@@ -84,15 +89,15 @@ impl Deadlines {
         let is_entry_changed = before.map(index_entry) != after.map(index_entry);
         if let Some(TtlEntry { deadline, is_live, hash_sum, database }) = before {
             if is_entry_changed {
-                self.keys.remove(&(deadline, slot));
+                self.keys.remove(&(deadline, key_id));
             }
-            self.live[database.index()] -= usize::from(is_live);
+            self.live_counts[database.index()] -= usize::from(is_live);
             let number = bucket_of(deadline);
             if let Some(bucket) = self.buckets.get_mut(&number) {
-                bucket.keys -= 1;
-                bucket.live[database.index()] -= u32::from(is_live);
+                bucket.key_count -= 1;
+                bucket.live_counts[database.index()] -= u32::from(is_live);
                 bucket.hash_sum.remove(hash_sum.0);
-                if bucket.keys == 0 {
+                if bucket.key_count == 0 {
                     self.buckets.remove(&number);
                 }
             }
@@ -102,12 +107,12 @@ impl Deadlines {
         }
         if let Some(TtlEntry { deadline, is_live, hash_sum, database }) = after {
             if is_entry_changed {
-                self.keys.insert((deadline, slot), is_live.then_some(database));
+                self.keys.insert((deadline, key_id), is_live.then_some(database));
             }
-            self.live[database.index()] += usize::from(is_live);
+            self.live_counts[database.index()] += usize::from(is_live);
             let bucket = self.buckets.entry(bucket_of(deadline)).or_default();
-            bucket.keys += 1;
-            bucket.live[database.index()] += u32::from(is_live);
+            bucket.key_count += 1;
+            bucket.live_counts[database.index()] += u32::from(is_live);
             bucket.hash_sum.add(hash_sum.0);
             if bucket_of(deadline) <= self.watermark_bucket {
                 self.excluded_sum.add(hash_sum.0);
@@ -119,25 +124,28 @@ impl Deadlines {
     pub(super) fn set_watermark(&mut self, bound: WallTime) {
         let watermark_bucket = bound.0 / BUCKET_MILLISECONDS;
         if watermark_bucket > self.watermark_bucket {
-            let more = self.sum_of(self.watermark_bucket + 1..=watermark_bucket);
+            let more = self.hash_sum_of(self.watermark_bucket + 1..=watermark_bucket);
             self.excluded_sum.add(more.0);
         } else if watermark_bucket < self.watermark_bucket {
-            let less = self.sum_of(watermark_bucket + 1..=self.watermark_bucket);
+            let less = self.hash_sum_of(watermark_bucket + 1..=self.watermark_bucket);
             self.excluded_sum.remove(less.0);
         }
         self.watermark_bucket = watermark_bucket;
     }
 
     /// Returns the hash sum of the keys that expire by the bucket boundary `bound`.
-    pub(super) fn sum_until(&self, bound: WallTime) -> Fingerprint {
-        self.sum_of(0..=bound.0 / BUCKET_MILLISECONDS)
+    pub(super) fn hash_sum_until(&self, bound: WallTime) -> Fingerprint {
+        self.hash_sum_of(0..=bound.0 / BUCKET_MILLISECONDS)
     }
 
-    fn sum_of(&self, numbers: RangeInclusive<u64>) -> Fingerprint {
-        self.buckets.range(numbers).fold(Fingerprint::default(), |mut hash_sum, (_, bucket)| {
-            hash_sum.add(bucket.hash_sum.0);
-            hash_sum
-        })
+    fn hash_sum_of(&self, bucket_numbers: RangeInclusive<u64>) -> Fingerprint {
+        self.buckets.range(bucket_numbers).fold(
+            Fingerprint::default(),
+            |mut hash_sum, (_, bucket)| {
+                hash_sum.add(bucket.hash_sum.0);
+                hash_sum
+            },
+        )
     }
 
     /// Returns the hash sum that is excluded from the fingerprint.
@@ -146,23 +154,26 @@ impl Deadlines {
     }
 
     /// Counts the keys that have a value but have expired at `now`.
-    pub(super) fn expired(&self, now: WallTime) -> usize {
-        self.expired_in(None, now)
+    pub(super) fn expired_count(&self, now: WallTime) -> usize {
+        self.expired_count_in(None, now)
     }
 
     /// How many live keys of a database have a deadline, and how many of those have expired at `now`.
     pub(super) fn count_in(&self, database: Database, now: WallTime) -> (usize, usize) {
-        match self.live[database.index()] {
+        match self.live_counts[database.index()] {
             0 => (0, 0),
-            live => (live, self.expired_in(Some(database), now)),
+            live => (live, self.expired_count_in(Some(database), now)),
         }
     }
 
     /// Counts the keys that have a value but have expired at `now`, in the database `only` or else in all databases.
-    fn expired_in(&self, only: Option<Database>, now: WallTime) -> usize {
+    fn expired_count_in(&self, only: Option<Database>, now: WallTime) -> usize {
         let current_bucket = bucket_of(now.0);
         let live_keys = |bucket: &TtlBucket| {
-            only.map_or_else(|| bucket.live.iter().sum(), |database| bucket.live[database.index()])
+            only.map_or_else(
+                || bucket.live_counts.iter().sum(),
+                |database| bucket.live_counts[database.index()],
+            )
         };
         let earlier_buckets = self.buckets.range(..current_bucket);
         let in_earlier_buckets =
@@ -172,29 +183,29 @@ impl Deadlines {
             0 => 0,
             number => (number - 1).saturating_mul(BUCKET_MILLISECONDS).saturating_add(1),
         };
-        let expired = self.keys.range((bucket_start, Slot(0))..=(now.0, Slot(u32::MAX)));
-        let in_current_bucket = expired
+        let expired_keys = self.keys.range((bucket_start, KeyId(0))..=(now.0, KeyId(u32::MAX)));
+        let in_current_bucket = expired_keys
             .filter(|(_, database)| database.is_some() && (only.is_none() || **database == only));
         in_earlier_buckets + in_current_bucket.count()
     }
 
     /// Counts the listed keys that have a value, expired or not.
-    pub(super) fn live(&self) -> usize {
-        self.live.iter().sum()
+    pub(super) fn live_count(&self) -> usize {
+        self.live_counts.iter().sum()
     }
 
     /// Iterates in order over the (deadline, slot) pairs that start at `from` and expire by `until`.
     pub(super) fn iter_from(
         &self,
-        from: (u64, Slot),
+        from: (u64, KeyId),
         until: WallTime,
-    ) -> impl Iterator<Item = (u64, Slot)> {
+    ) -> impl Iterator<Item = (u64, KeyId)> {
         let keys = self.keys.range(from..).map(|(key, _)| *key);
         keys.take_while(move |(deadline, _)| *deadline <= until.0)
     }
 
     /// Returns the earliest deadline and the slot of its key.
-    pub(super) fn first(&self) -> Option<(u64, Slot)> {
+    pub(super) fn first(&self) -> Option<(u64, KeyId)> {
         self.keys.first_key_value().map(|(key, _)| *key)
     }
 
@@ -231,7 +242,7 @@ mod tests {
                 });
                 let before = model.remove(&key);
                 model.extend(after.map(|after| (key, after)));
-                deadlines.update(Slot(key.into()), before, after);
+                deadlines.update(KeyId(key.into()), before, after);
                 let bound = bucket_floor(WallTime(time));
                 if time % 3 == 0 {
                     deadlines.set_watermark(bound);
@@ -240,19 +251,19 @@ mod tests {
                     prop_assert_eq!(deadlines.excluded_sum(), Fingerprint(hash_sum));
                 }
                 let live = model.values().filter(|it| it.is_live && it.deadline <= time);
-                prop_assert_eq!(deadlines.expired(WallTime(time)), live.count());
+                prop_assert_eq!(deadlines.expired_count(WallTime(time)), live.count());
                 let in_default_database = || model.values().filter(|it| it.is_live && it.database == Database::DEFAULT);
                 let counted = (in_default_database().count(), in_default_database().filter(|it| it.deadline <= time).count());
                 prop_assert_eq!(deadlines.count_in(Database::DEFAULT, WallTime(time)), counted);
                 let listed: Vec<_> =
-                    deadlines.iter_from((0, Slot(0)), WallTime(time)).map(|(_, slot)| slot).collect();
+                    deadlines.iter_from((0, KeyId(0)), WallTime(time)).map(|(_, key_id)| key_id).collect();
                 let due = model.iter().filter(|(_, it)| it.deadline <= time);
                 let mut due: Vec<_> =
-                    due.map(|(key, it)| (it.deadline, Slot((*key).into()))).collect();
+                    due.map(|(key, it)| (it.deadline, KeyId((*key).into()))).collect();
                 due.sort_unstable();
-                prop_assert_eq!(listed, due.into_iter().map(|(_, slot)| slot).collect::<Vec<_>>());
+                prop_assert_eq!(listed, due.into_iter().map(|(_, key_id)| key_id).collect::<Vec<_>>());
                 prop_assert_eq!(deadlines.len(), model.len());
-                prop_assert_eq!(deadlines.live(), model.values().filter(|it| it.is_live).count());
+                prop_assert_eq!(deadlines.live_count(), model.values().filter(|it| it.is_live).count());
             }
         }
     }

@@ -4,7 +4,7 @@
 //! place and undone later (see `loan`).
 
 use super::entry::Entry;
-use super::index::Slot;
+use super::index::KeyId;
 use super::partition::Stored;
 use super::record::{Editor, RawRecord, SplitField};
 use super::version::CellRef;
@@ -32,11 +32,11 @@ impl Default for Draft {
 
 impl Reader {
     /// Copies a key. The copy is empty if the key is not stored, or if a flush hides it.
-    pub(in crate::protocol) fn copy(&self, key: &[u8]) -> Draft {
+    pub(in crate::protocol) fn draft_of(&self, key: &[u8]) -> Draft {
         let Some(guard) = self.map.get_unless_flushed(key) else { return Draft::default() };
         Draft(match guard.stored() {
             // A record with a single whole-key cell cannot be edited in place, so it is unpacked too.
-            Stored::Packed(raw, _) if raw.single().is_none() => {
+            Stored::Packed(raw, _) if raw.single_cell().is_none() => {
                 Form::Packed(raw.0.to_vec(), Packer::default())
             }
             _ => Form::Unpacked(guard.unpacked().into_owned()),
@@ -48,16 +48,17 @@ impl Draft {
     /// Stages a write by `origin`, which overwrites the cell at `field`.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
         if let Form::Packed(bytes, scratch) = &mut self.0 {
-            let (mut editor, name) = (Editor::open(bytes, scratch), SplitField::of(&field));
-            let (found, cell) = (editor.record().search(&name), CellRef::staged(&content, origin));
-            if !field.is_whole_key() && editor.admits(found, &name, cell) {
+            let (mut editor, split_field) = (Editor::open(bytes, scratch), SplitField::of(&field));
+            let (search_result, cell) =
+                (editor.record().search(&split_field), CellRef::staged(&content, origin));
+            if !field.is_whole_key() && editor.admits(search_result, &split_field, cell) {
                 // The copy is never merged with anything, so its cells need no causal context.
                 let empty_context = &Seen::default();
-                return editor.put(found, &name, cell, [empty_context; 2]);
+                return editor.put(search_result, &split_field, cell, [empty_context; 2]);
             }
             // The write does not fit the packed form. `unpack` takes the key's number in the store, but this copy is in
             // no store, so any number will do.
-            self.0 = Form::Unpacked(editor.record().unpack(Slot(0)));
+            self.0 = Form::Unpacked(editor.record().unpack(KeyId(0)));
         }
         if let Form::Unpacked(entry) = &mut self.0 {
             entry.stage(field, content, origin);

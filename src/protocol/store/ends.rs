@@ -40,7 +40,7 @@
 use std::ops::Bound;
 
 use super::entry::{Entry, Fields, IncomingCell};
-use super::index::Slot;
+use super::index::KeyId;
 use super::version::Cell;
 use super::{Indexes, Merged};
 use crate::protocol::model::cell::{Content, Field, Key};
@@ -65,20 +65,26 @@ impl Fields {
     pub(super) fn end_markers(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
         let (from, to) = Role::EndMarker.range();
         let range = || self.cells.range(Bound::Included(&from), Bound::Excluded(&to));
-        // `live` counts all end markers, although they have no value.
-        let cells = (self.live(Role::EndMarker) > 0).then(range).unwrap_or_default();
+        // `live_count` counts all end markers, although they have no value.
+        let cells = (self.live_count(Role::EndMarker) > 0).then(range).unwrap_or_default();
         let markers = cells.filter(|(field, _)| Role::of(field) == Role::EndMarker);
         markers.map(|(field, cell)| (role::end_marker_deadline(field), field, cell))
     }
 
     /// Turns a cell into a tombstone with the same stamp and dot, and updates the indexes.
-    fn turn_into_tombstone(&mut self, key: &Key, slot: Slot, field: &[u8], indexes: &mut Indexes) {
+    fn turn_into_tombstone(
+        &mut self,
+        key: &Key,
+        key_id: KeyId,
+        field: &[u8],
+        indexes: &mut Indexes,
+    ) {
         let Some(position) = self.cells.position_of(field) else { return };
         let Some(mut cell) = self.cells.at_mut(position).map(|cell| cell.clone()) else { return };
         indexes.remove_cell(key, field, cell.as_cell_ref());
         cell.content = Content::Tombstone;
-        // The index maps each dot to the key's number (`slot`) and the cell's number within the key (`place`).
-        indexes.add_cell(key, field, cell.as_cell_ref(), slot.location(position.place()));
+        // The index maps each dot to the key's number (`key_id`) and the cell's number within the key (`cell_index`).
+        indexes.add_cell(key, field, cell.as_cell_ref(), key_id.location(position.cell_index()));
         self.replace(field, position, cell);
     }
 }
@@ -98,7 +104,7 @@ impl Entry {
     /// Whether the key has an end marker, which is rare.
     #[inline]
     pub(super) fn has_end_markers(&self) -> bool {
-        self.fields.as_ref().is_some_and(|fields| fields.live(Role::EndMarker) > 0)
+        self.fields.as_ref().is_some_and(|fields| fields.live_count(Role::EndMarker) > 0)
     }
 
     /// Iterates over the key's end markers.
@@ -106,16 +112,17 @@ impl Entry {
         self.fields.iter().flat_map(|fields| fields.end_markers()).map(|(.., cell)| cell)
     }
 
-    /// Finds an end marker that covers a cell with this `start_stamp`, whose writer knew of expiries up to `known_until`.
+    /// Finds an end marker that covers a cell with this `start_stamp`, whose writer knew of expiries up to `last_known_expiry`.
     pub(super) fn covering_end_marker_mut(
         &mut self,
-        known_until: WallTime,
+        last_known_expiry: WallTime,
         start_stamp: Stamp,
     ) -> Option<&mut Cell> {
         let fields = self.fields.as_mut()?;
         let mut markers = fields.end_markers();
-        let covering = markers
-            .find(|(deadline, _, cell)| *deadline > known_until && cell.stamp() > start_stamp);
+        let covering = markers.find(|(deadline, _, cell)| {
+            *deadline > last_known_expiry && cell.stamp() > start_stamp
+        });
         let field = covering.map(|(_, field, _)| Field::new(field))?;
         drop(markers);
         fields.cells.get_mut(&field)
@@ -133,13 +140,13 @@ impl Entry {
     /// Whether `covering_end_marker_mut` would find a marker among those whose dots `is_eligible` accepts.
     pub(super) fn has_covering_end_marker(
         &self,
-        known_until: WallTime,
+        last_known_expiry: WallTime,
         start_stamp: Stamp,
         is_eligible: impl Fn(Dot) -> bool,
     ) -> bool {
         let mut markers = self.fields.iter().flat_map(|fields| fields.end_markers());
         markers.any(|(deadline, _, cell)| {
-            deadline > known_until && cell.stamp() > start_stamp && is_eligible(cell.dot())
+            deadline > last_known_expiry && cell.stamp() > start_stamp && is_eligible(cell.dot())
         })
     }
 
@@ -185,22 +192,22 @@ impl Entry {
                 incoming.supersede(old_field, old);
                 // If `old` is a concurrent marker for the same expiry, `supersede` has just listed it as the loser of a
                 // conflict. The two markers mean the same, so take it off that list.
-                incoming.lost.pop_if(|loser| old_field == &**field && loser.dot == old.dot());
+                incoming.conflicts.pop_if(|loser| old_field == &**field && loser.dot == old.dot());
             }
             is_dropped
         });
-        fields.compact(&mut incoming.indexes.index);
+        fields.compact(&mut incoming.indexes.dot_index);
         for covered_field in to_tombstone {
             fields.turn_into_tombstone(
                 incoming.key,
-                incoming.slot,
+                incoming.key_id,
                 &covered_field,
                 incoming.indexes,
             );
         }
         // A covered string becomes a tombstone too.
         let whole_key = Field::whole_key();
-        if let Some(whole) = &mut self.whole
+        if let Some(whole) = &mut self.whole_key_cell
             && whole.is_live()
             && covers(marker, Role::Other, &whole_key, whole)
         {
@@ -211,7 +218,7 @@ impl Entry {
                 incoming.key,
                 &whole_key,
                 whole.as_cell_ref(),
-                incoming.slot.location(0),
+                incoming.key_id.location(0),
             );
         }
         // Store the marker itself.
@@ -219,12 +226,12 @@ impl Entry {
             incoming.key,
             field,
             incoming.new.as_cell_ref(),
-            incoming.slot.location(fields.cells.next_place()),
+            incoming.key_id.location(fields.cells.next_cell_index()),
         );
         if fields.insert(field.clone(), incoming.new, &incoming.indexes.hasher) {
-            fields.reindex(&mut incoming.indexes.index);
+            fields.update_dot_index(&mut incoming.indexes.dot_index);
         }
-        Merged::Won { lost: incoming.lost }
+        Merged::Won { lost: incoming.conflicts }
     }
 }
 
@@ -269,8 +276,8 @@ mod tests {
                 4 => role::count_field(origin),
                 5 => role::set_field(&[*name], if *is_live { origin } else { owner }),
                 6 => {
-                    let place = ListPosition { number: *seq as i64, origin, index: 0 };
-                    role::list_field(place)
+                    let position = ListPosition { number: *seq as i64, origin, index: 0 };
+                    role::list_field(position)
                 }
                 _ => role::hash_field(&[*name]),
             };

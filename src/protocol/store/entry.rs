@@ -23,7 +23,7 @@
 use foldhash::fast::FixedState;
 
 use super::cells::{CellPosition, Cells};
-use super::index::{Index, Slot};
+use super::index::{DotIndex, KeyId};
 use super::version::{Cell, CellRef};
 use super::view::View;
 use super::{Fingerprint, Indexes, Loser, Merged, ends, record};
@@ -39,9 +39,9 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 pub(super) struct Entry {
     pub(super) key: Key,
     /// The number that the store has given the key.
-    pub(super) slot: Slot,
+    pub(super) key_id: KeyId,
     /// The whole-key cell.
-    pub(super) whole: Option<Cell>,
+    pub(super) whole_key_cell: Option<Cell>,
     pub(super) fields: Option<Box<Fields>>,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Entry {
 pub(super) struct Fields {
     pub(super) cells: Cells,
     /// The number of live cells of each role. End markers are tombstones, but are counted too.
-    live: [u32; ROLES],
+    live_counts: [u32; ROLES],
     /// A set member has one cell, an *add*, for each origin that added it. This counts the live adds beyond the first
     /// of each member.
     duplicate_adds: u32,
@@ -76,7 +76,7 @@ impl Fields {
         let (mut fields, mut previous_member) = (Self::default(), None);
         for (field, cell) in &all {
             let role = Role::of(field);
-            fields.live[role.index()] += u32::from(Self::is_counted(field, cell));
+            fields.live_counts[role.index()] += u32::from(Self::is_counted(field, cell));
             fields.add_bytes(bytes_of(field, cell));
             if role == Role::Set && cell.is_live() {
                 // The adds of one member are adjacent, because their names share a prefix.
@@ -84,7 +84,7 @@ impl Fields {
                 fields.duplicate_adds += u32::from(previous_member.replace(member) == Some(member));
             }
         }
-        Self { cells: Cells::sorted(all), ..fields }
+        Self { cells: Cells::from_sorted(all), ..fields }
     }
 
     /// Adds the size of one cell's name and value to the totals.
@@ -102,7 +102,7 @@ impl Fields {
 
     fn recount_duplicate_adds(&mut self) {
         let is_duplicate = |(field, cell): &(&[u8], &Cell)| {
-            let first = || self.adds(role::set_prefix_of(field)).next();
+            let first = || self.live_adds(role::set_prefix_of(field)).next();
             cell.is_live()
                 && Role::of(field) == Role::Set
                 && first().is_some_and(|(first, _)| first != *field)
@@ -111,27 +111,27 @@ impl Fields {
     }
 
     /// Returns the number of live cells of a role. End markers have no value, but all of them count.
-    pub(super) fn live(&self, role: Role) -> usize {
-        self.live[role.index()] as usize
+    pub(super) fn live_count(&self, role: Role) -> usize {
+        self.live_counts[role.index()] as usize
     }
 
     /// Returns the number of cells that have a value.
     #[inline]
-    pub(super) fn live_total(&self) -> usize {
-        self.live.iter().sum::<u32>() as usize - self.live(Role::EndMarker)
+    pub(super) fn live_cell_count(&self) -> usize {
+        self.live_counts.iter().sum::<u32>() as usize - self.live_count(Role::EndMarker)
     }
 
     /// How many members a set has.
     pub(super) fn member_count(&self) -> usize {
-        self.live(Role::Set) - self.duplicate_adds as usize
+        self.live_count(Role::Set) - self.duplicate_adds as usize
     }
 
     /// Iterates over the live adds of one set member. `prefix` is the part that their names have in common.
-    pub(super) fn adds<'a, 'p>(
+    pub(super) fn live_adds<'a, 'p>(
         &'a self,
         prefix: &'p [u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a Cell)> + use<'a, 'p> {
-        self.cells.of_member(prefix).into_iter().filter(|(_, cell)| cell.is_live())
+        self.cells.set_member_cells(prefix).into_iter().filter(|(_, cell)| cell.is_live())
     }
 
     /// Whether a cell is included in the per-role counts.
@@ -145,12 +145,12 @@ impl Fields {
         if was_counted == is_counted {
             return;
         }
-        let live = &mut self.live[role.index()];
-        *live = *live + u32::from(is_counted) - u32::from(was_counted);
+        let live_count = &mut self.live_counts[role.index()];
+        *live_count = *live_count + u32::from(is_counted) - u32::from(was_counted);
         // This add changes `duplicate_adds` only if its member has another live add. When an add is removed and the set
         // has no duplicates, there is no other, so the search is skipped.
         if role == Role::Set && (is_counted || self.duplicate_adds > 0) {
-            let mut adds = self.adds(role::set_prefix_of(field));
+            let mut adds = self.live_adds(role::set_prefix_of(field));
             let has_another = adds.any(|(other, _)| other != field);
             drop(adds);
             if has_another {
@@ -161,7 +161,7 @@ impl Fields {
     }
 
     /// Inserts a cell under a new name. Returns whether that has moved the other cells, in which case their places in
-    /// the dot index are out of date (see `reindex`).
+    /// the dot index are out of date (see `update_dot_index`).
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
         let was_counted = false;
         self.update_counts(&field, was_counted, Self::is_counted(&field, &cell));
@@ -172,17 +172,19 @@ impl Fields {
     }
 
     /// Writes the current place of every cell to the dot index.
-    pub(super) fn reindex(&self, index: &mut Index) {
-        self.cells.places().for_each(|(place, cell)| index.set_place(cell.dot(), place));
+    pub(super) fn update_dot_index(&self, dot_index: &mut DotIndex) {
+        self.cells
+            .indexed_cells()
+            .for_each(|(cell_index, cell)| dot_index.set_cell_index(cell.dot(), cell_index));
     }
 
     /// Frees memory after removals, and updates the dot index if cells have moved.
-    pub(super) fn compact(&mut self, index: &mut Index) {
+    pub(super) fn compact(&mut self, dot_index: &mut DotIndex) {
         // `Cells::compact` may return to the form of a small key. Overstate the size, so that it does so only well
         // below the limit. Otherwise a key near the limit would change its form back and forth.
         let (cells, bytes) = (self.cells.len() * 4 / 3, self.bytes * 2);
         if self.cells.compact(record::is_small_enough_to_pack(cells, bytes)) {
-            self.reindex(index);
+            self.update_dot_index(dot_index);
         }
     }
 
@@ -217,18 +219,18 @@ impl Fields {
         // - A count's start stamp needs no check of its own, because it is never above the count's stamp.
         self.cells.len() > 2
             && !key.is_reserved()
-            && (indexes.newest.is_none_or(&is_old)
+            && (indexes.greatest_stamp.is_none_or(&is_old)
                 || self.cells.unordered().all(|(_, cell)| is_old(cell.stamp())))
     }
 
     /// Removes the cells for which `is_covered` returns true.
     pub(super) fn remove_where(&mut self, mut is_covered: impl FnMut(&[u8], &Cell) -> bool) {
-        let Self { cells, live, bytes, .. } = self;
+        let Self { cells, live_counts, bytes, .. } = self;
         cells.retain(|field, cell| {
             let is_removed = is_covered(field, cell);
             if is_removed {
                 *bytes -= bytes_of(field, cell);
-                live[Role::of(field).index()] -= u32::from(Self::is_counted(field, cell));
+                live_counts[Role::of(field).index()] -= u32::from(Self::is_counted(field, cell));
             }
             !is_removed
         });
@@ -242,13 +244,13 @@ impl Fields {
 impl Default for Entry {
     /// An entry outside any store.
     fn default() -> Self {
-        Self::new(Key::from(""), Slot(0))
+        Self::new(Key::from(""), KeyId(0))
     }
 }
 
 impl Entry {
-    pub(super) fn new(key: Key, slot: Slot) -> Self {
-        Self { key, slot, whole: None, fields: None }
+    pub(super) fn new(key: Key, key_id: KeyId) -> Self {
+        Self { key, key_id, whole_key_cell: None, fields: None }
     }
 
     #[inline]
@@ -265,10 +267,17 @@ impl Entry {
         indexes: &mut Indexes,
     ) -> Merged {
         let role = role_of(key, field);
-        let incoming =
-            IncomingCell { key, field, slot: self.slot, role, new, indexes, lost: Vec::new() };
+        let incoming = IncomingCell {
+            key,
+            field,
+            key_id: self.key_id,
+            role,
+            new,
+            indexes,
+            conflicts: Vec::new(),
+        };
         if field.is_empty() {
-            self.merge_whole(field, incoming)
+            self.merge_whole_key_cell(field, incoming)
         } else {
             self.merge_field(field, incoming)
         }
@@ -278,7 +287,7 @@ impl Entry {
     /// its writer had not seen, and then with its stored version.
     fn merge_field(&mut self, field: &Field, mut incoming: IncomingCell<'_>) -> Merged {
         let IncomingCell { role, ref new, .. } = incoming;
-        if let Some(whole) = &mut self.whole
+        if let Some(whole) = &mut self.whole_key_cell
             && whole.stamp() > new.start_stamp(role)
         {
             let concurrent_with = whole.absorb_loser(new, &incoming.indexes.causality);
@@ -316,12 +325,12 @@ impl Entry {
                 incoming.key,
                 field,
                 new.as_cell_ref(),
-                incoming.slot.location(fields.cells.next_place()),
+                incoming.key_id.location(fields.cells.next_cell_index()),
             );
             if fields.insert(field.clone(), incoming.new, &incoming.indexes.hasher) {
-                fields.reindex(&mut incoming.indexes.index);
+                fields.update_dot_index(&mut incoming.indexes.dot_index);
             }
-            return Merged::Won { lost: incoming.lost };
+            return Merged::Won { lost: incoming.conflicts };
         };
         if let Some(result) =
             stored.merge_if_stored_wins(new, role, field, &incoming.indexes.causality)
@@ -333,17 +342,17 @@ impl Entry {
             incoming.key,
             field,
             incoming.new.as_cell_ref(),
-            incoming.slot.location(position.place()),
+            incoming.key_id.location(position.cell_index()),
         );
-        let IncomingCell { new, lost, .. } = incoming;
+        let IncomingCell { new, conflicts, .. } = incoming;
         fields.replace(field, position, new);
-        Merged::Won { lost }
+        Merged::Won { lost: conflicts }
     }
 
     /// Merges a string or the delete of a key. It competes with the stored whole-key cell, and if it wins, drops the
     /// fields that it covers.
-    fn merge_whole(&mut self, field: &[u8], mut incoming: IncomingCell<'_>) -> Merged {
-        if let Some(stored) = &mut self.whole
+    fn merge_whole_key_cell(&mut self, field: &[u8], mut incoming: IncomingCell<'_>) -> Merged {
+        if let Some(stored) = &mut self.whole_key_cell
             && let Some(result) = stored.merge_if_stored_wins(
                 &incoming.new,
                 incoming.role,
@@ -357,7 +366,7 @@ impl Entry {
         if let Some(fields) = self.fields.take_if(|fields| {
             fields.can_drop_in_bulk(incoming.key, incoming.indexes, |old| old < stamp)
         }) {
-            incoming.supersede_all(*fields, self.whole.as_ref());
+            incoming.supersede_all(*fields, self.whole_key_cell.as_ref());
         }
         if let Some(fields) = &mut self.fields {
             fields.remove_where(|field, old| {
@@ -370,10 +379,10 @@ impl Entry {
             if fields.cells.is_empty() {
                 self.fields = None;
             } else {
-                fields.compact(&mut incoming.indexes.index)
+                fields.compact(&mut incoming.indexes.dot_index)
             }
         }
-        if let Some(old) = &self.whole {
+        if let Some(old) = &self.whole_key_cell {
             incoming.supersede(field, old);
         }
         // The new string has won, but an end marker may still cover it, if its writer did not know that the key had
@@ -382,31 +391,31 @@ impl Entry {
         let covering_marker = self
             .covering_end_marker_mut(incoming.new.seen().expired_until(), stamp)
             .filter(|_| is_live);
-        let ended = covering_marker
+        let marker_conflict = covering_marker
             .map(|marker| marker.absorb_loser(&incoming.new, &incoming.indexes.causality));
-        if ended.is_some() {
+        if marker_conflict.is_some() {
             incoming.new.content = Content::Tombstone;
         }
         incoming.indexes.add_cell(
             incoming.key,
             field,
             incoming.new.as_cell_ref(),
-            incoming.slot.location(0),
+            incoming.key_id.location(0),
         );
-        self.whole = Some(incoming.new);
-        match ended {
+        self.whole_key_cell = Some(incoming.new);
+        match marker_conflict {
             Some(concurrent_with) => Merged::Ended { concurrent_with },
-            None => Merged::Won { lost: incoming.lost },
+            None => Merged::Won { lost: incoming.conflicts },
         }
     }
 
     /// Whether `new` would lose to a stored cell.
-    pub(super) fn beats(&self, key: &Key, field: &[u8], new: &Cell) -> bool {
+    pub(super) fn would_beat(&self, key: &Key, field: &[u8], new: &Cell) -> bool {
         self.has_cell_that_beats(key, field, new, |_| true)
     }
 
     /// Whether the stored cell at `dot` would beat `new`, or turn it into a tombstone.
-    pub(super) fn covers(&self, key: &Key, field: &[u8], new: &Cell, dot: Dot) -> bool {
+    pub(super) fn cell_would_cover(&self, key: &Key, field: &[u8], new: &Cell, dot: Dot) -> bool {
         let is_match = |other| other == dot;
         self.has_cell_that_beats(key, field, new, is_match)
             || (field.is_empty()
@@ -422,7 +431,7 @@ impl Entry {
         is_eligible: impl Fn(Dot) -> bool,
     ) -> bool {
         let role = role_of(key, field);
-        let mut whole = self.whole.iter().filter(|whole| is_eligible(whole.dot()));
+        let mut whole = self.whole_key_cell.iter().filter(|whole| is_eligible(whole.dot()));
         let start_stamp = new.start_stamp(role);
         // A field can also lose to the whole-key cell or to an end marker.
         if !field.is_empty()
@@ -442,16 +451,16 @@ impl Entry {
     }
 
     /// Removes and returns one cell. The caller must remove its dot from the index.
-    pub(super) fn take(&mut self, field: &[u8], index: &mut Index) -> Option<Cell> {
+    pub(super) fn take_cell(&mut self, field: &[u8], dot_index: &mut DotIndex) -> Option<Cell> {
         if field.is_empty() {
-            return self.whole.take();
+            return self.whole_key_cell.take();
         }
         let fields = self.fields.as_mut()?;
         let cell = fields.remove(field);
         if fields.cells.is_empty() {
             self.fields = None;
         } else {
-            fields.compact(index)
+            fields.compact(dot_index)
         }
         cell
     }
@@ -459,26 +468,30 @@ impl Entry {
     /// Iterates over all cells: the whole-key cell first, then the others in an order that may differ between replicas.
     pub(super) fn cells(&self) -> impl Iterator<Item = (&[u8], &Cell)> {
         let fields = self.fields.iter().flat_map(|fields| fields.cells.unordered());
-        self.whole.iter().map(|cell| (&[][..], cell)).chain(fields)
+        self.whole_key_cell.iter().map(|cell| (&[][..], cell)).chain(fields)
     }
 
-    /// Returns the field and cell with this dot. `place` comes from the dot index.
-    pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(&[u8], &Cell)> {
-        match self.whole.as_ref().filter(|whole| whole.dot() == dot) {
+    /// Returns the field and cell with this dot. `cell_index` comes from the dot index.
+    pub(super) fn find_by_dot(&self, dot: Dot, cell_index: u32) -> Option<(&[u8], &Cell)> {
+        match self.whole_key_cell.as_ref().filter(|whole| whole.dot() == dot) {
             Some(whole) => Some((&[], whole)),
-            None => self.fields.as_ref()?.cells.find(dot, place),
+            None => self.fields.as_ref()?.cells.find_by_dot(dot, cell_index),
         }
     }
 
     /// Returns the cell at `field`. The empty field selects the whole-key cell.
     pub(super) fn cell(&self, field: &[u8]) -> Option<&Cell> {
-        if field.is_empty() { self.whole.as_ref() } else { self.fields.as_ref()?.cells.get(field) }
+        if field.is_empty() {
+            self.whole_key_cell.as_ref()
+        } else {
+            self.fields.as_ref()?.cells.get(field)
+        }
     }
 
     /// Returns the cell at `field`. The caller must not change its content.
     pub(super) fn cell_mut(&mut self, field: &[u8]) -> Option<&mut Cell> {
         if field.is_empty() {
-            self.whole.as_mut()
+            self.whole_key_cell.as_mut()
         } else {
             self.fields.as_mut()?.cells.get_mut(field)
         }
@@ -490,7 +503,7 @@ impl Entry {
         let new = Cell::new(stamp, seq, content, Seen::default());
         if field.is_empty() {
             self.fields = None;
-            self.whole = Some(new);
+            self.whole_key_cell = Some(new);
         } else {
             let fields = self.fields.get_or_insert_default();
             match fields.cells.position_of(&field) {
@@ -506,11 +519,11 @@ impl Entry {
 pub(super) struct IncomingCell<'a> {
     pub(super) key: &'a Key,
     field: &'a [u8],
-    pub(super) slot: Slot,
+    pub(super) key_id: KeyId,
     role: Role,
     pub(super) new: Cell,
     pub(super) indexes: &'a mut Indexes,
-    pub(super) lost: Vec<Loser>,
+    pub(super) conflicts: Vec<Loser>,
 }
 
 impl IncomingCell<'_> {
@@ -523,24 +536,24 @@ impl IncomingCell<'_> {
     }
 
     /// Like `supersede` for all of `fields`, but faster: it hashes no names and values, and leaves a large key's cells
-    /// to be freed later. `whole` is the key's whole-key cell, which this does not supersede.
-    fn supersede_all(&mut self, fields: Fields, whole: Option<&Cell>) {
-        let Self { key, field, new, indexes, lost, .. } = self;
+    /// to be freed later. `whole_key_cell` is the key's whole-key cell, which this does not supersede.
+    fn supersede_all(&mut self, fields: Fields, whole_key_cell: Option<&Cell>) {
+        let Self { key, field, new, indexes, conflicts, .. } = self;
         let late = indexes.late_dots().cloned();
-        indexes.displace_all(key, fields, whole, |losses, old_field, old| {
-            if let Some(loser) = new.concurrent_loser(old, late.as_ref()) {
-                lost.push(loser);
+        indexes.displace_all(key, fields, whole_key_cell, |losses, old_field, old| {
+            if let Some(loser) = new.conflict_with(old, late.as_ref()) {
+                conflicts.push(loser);
                 losses.capture_replaced(key, (field, new), (old_field, old));
             }
             new.absorb(old);
         });
     }
 
-    /// Ends a merge in which the new version has not won, and returns `merged`. `kept` is the field and the stored cell
+    /// Ends a merge in which the new version has not won, and returns `merged`. `winner` is the field and the stored cell
     /// that stays. If the two versions were concurrent, it first captures them for a conflict record.
-    fn finish_as_loser(self, merged: Merged, kept: (&[u8], &Cell)) -> Merged {
+    fn finish_as_loser(self, merged: Merged, winner: (&[u8], &Cell)) -> Merged {
         if matches!(merged, Merged::Lost { concurrent_with: Some(_) }) {
-            self.indexes.losses.capture_replaced(self.key, kept, (self.field, &self.new));
+            self.indexes.losses.capture_replaced(self.key, winner, (self.field, &self.new));
         }
         merged
     }
@@ -553,8 +566,8 @@ impl IncomingCell<'_> {
             // A writer counts as having seen all writes of earlier epochs, except the late ones (`late`). Lists need no
             // such exception: to overwrite an element, a writer needs its position, and so must have seen it.
             let late = self.indexes.late_dots().filter(|_| self.role != Role::List);
-            if let Some(loser) = self.new.concurrent_loser(old, late) {
-                self.lost.push(loser);
+            if let Some(loser) = self.new.conflict_with(old, late) {
+                self.conflicts.push(loser);
                 self.indexes.losses.capture_replaced(
                     self.key,
                     (self.field, &self.new),
@@ -591,8 +604,8 @@ mod tests {
         for (seq, field) in (1..).zip(all) {
             fields.insert(field.clone(), cell(seq), &FixedState::default());
         }
-        assert_eq!((fields.member_count(), fields.adds(&prefix).count()), (2, 2));
+        assert_eq!((fields.member_count(), fields.live_adds(&prefix).count()), (2, 2));
         fields.remove_where(|field, _| field == &*removed);
-        assert_eq!((fields.member_count(), fields.adds(&prefix).count()), (1, 2));
+        assert_eq!((fields.member_count(), fields.live_adds(&prefix).count()), (1, 2));
     }
 }

@@ -12,13 +12,13 @@
 //! member considers purgeable: those with a deadline up to some time, whose dots are all in some vector (`Purgeable`).
 //! That time is the member's expiry *watermark*. `lifecycle::expiry` has the protocol.
 //!
-//! A `Slot` is the number that the store has given a key.
+//! A `KeyId` is the number that the store has given a key.
 
-use super::claim::{CLAIMS_KEY, ExpiryClaim, Purgeable, is_claims_key};
+use super::claim::{ExpiryWatermarks, Purgeable, WATERMARKS_KEY, is_watermarks_key};
 use super::deadlines::TtlEntry;
 use super::entry::Entry;
 use super::flushed::{PostFlushKey, is_marks_key};
-use super::index::Slot;
+use super::index::KeyId;
 use super::record::Editor;
 use super::version::Cell;
 use super::view::View;
@@ -41,21 +41,23 @@ pub(super) struct KeyStateBefore {
     fingerprint: Fingerprint,
     /// While an asynchronous flush is in progress, the keys written after it are counted separately (`flushed`). This
     /// is what the key adds to those counts.
-    post_flush: Option<PostFlushKey>,
+    flush_contribution: Option<PostFlushKey>,
 }
 
 impl KeyStateBefore {
     #[inline]
-    pub(super) fn capture(view: &View<'_>, slot: Slot, indexes: &Indexes) -> Self {
+    pub(super) fn capture(view: &View<'_>, key_id: KeyId, indexes: &Indexes) -> Self {
         Self {
             is_live: view.is_live(),
             ttl_entry: view.ttl_entry(),
             // A key with neither a stored sum nor a whole-key cell is normally new, so its sum is zero. The exception
             // is a packed counter, which stores no sum. Zero is wrong for it, but harmless, because its new sum is not
             // stored either.
-            hash_sum: view.hash_sum().or_else(|| view.whole().is_none().then(Fingerprint::default)),
+            hash_sum: view
+                .hash_sum()
+                .or_else(|| view.whole_key_cell().is_none().then(Fingerprint::default)),
             fingerprint: indexes.fingerprint,
-            post_flush: indexes.flush_marks.post_flush(view, slot),
+            flush_contribution: indexes.flush_marks.contribution(view, key_id),
         }
     }
 
@@ -85,19 +87,20 @@ impl View<'_> {
 
     /// Returns the greatest stamp of the key's cells, or `None` unless the key is in the set `purgeable`.
     fn last_stamp_if_purgeable(&self, purgeable: &Purgeable) -> Option<Stamp> {
-        let is_purgeable = self.deadline()? <= purgeable.until.0 && self.is_within(&purgeable.dots);
+        let is_purgeable =
+            self.deadline()? <= purgeable.until.0 && self.has_only_dots_in(&purgeable.dots);
         if is_purgeable { self.cells().map(|cell| cell.stamp()).max() } else { None }
     }
 
     /// Whether `dots` includes all cells of the key.
-    fn is_within(&self, dots: &VersionVector) -> bool {
-        self.cells().map(|cell| cell.as_cell_ref()).all(|it| dots.includes(it.stamp, it.dot()))
+    fn has_only_dots_in(&self, dots: &VersionVector) -> bool {
+        self.cells().map(|cell| cell.as_cell_ref()).all(|it| dots.includes_cell(it.stamp, it.dot()))
     }
 }
 
 impl Entry {
     /// Computes the sum of the hashes of the live cells from scratch.
-    pub(super) fn recompute_sum(&self) -> Fingerprint {
+    pub(super) fn compute_hash_sum(&self) -> Fingerprint {
         let mut hash_sum = Fingerprint::default();
         self.cells().for_each(|(field, cell)| {
             hash_sum.add(hash_cell(&self.key, field, cell.as_cell_ref()))
@@ -114,13 +117,13 @@ impl Indexes {
         }
         if let Some(fields) = &entry.fields {
             let hash_sum =
-                before.hash_sum_after(self.fingerprint).unwrap_or_else(|| entry.recompute_sum());
+                before.hash_sum_after(self.fingerprint).unwrap_or_else(|| entry.compute_hash_sum());
             let is_fold_candidate =
-                fields.is_fold_candidate || self.register_if_foldable(&entry.view(), entry.slot);
+                fields.is_fold_candidate || self.register_if_foldable(&entry.view(), entry.key_id);
             let fields = entry.fields.get_or_insert_default();
             (fields.hash_sum, fields.is_fold_candidate) = (hash_sum, is_fold_candidate);
         }
-        self.recount(&entry.view(), entry.slot, before);
+        self.update_key_counts(&entry.view(), entry.key_id, before);
     }
 
     /// Like `reindex_key`, for a small key that is packed into one byte string (`record`).
@@ -128,14 +131,14 @@ impl Indexes {
     pub(super) fn reindex_packed_key(
         &mut self,
         editor: &mut Editor<'_>,
-        slot: Slot,
+        key_id: KeyId,
         before: KeyStateBefore,
     ) {
-        editor.set_sum(before.hash_sum_after(self.fingerprint).unwrap_or_default());
+        editor.set_hash_sum(before.hash_sum_after(self.fingerprint).unwrap_or_default());
         let record = editor.record();
-        self.recount(&View::Packed(record), slot, before);
+        self.update_key_counts(&View::Packed(record), key_id, before);
         if !record.header.is_fold_candidate
-            && self.register_if_foldable(&View::Packed(record), slot)
+            && self.register_if_foldable(&View::Packed(record), key_id)
         {
             editor.set_fold_candidate();
         }
@@ -144,33 +147,33 @@ impl Indexes {
     /// Adds the key to those that the next fold visits, if a fold could merge some of its cells. Returns whether it
     /// did.
     #[inline]
-    fn register_if_foldable(&mut self, view: &View<'_>, slot: Slot) -> bool {
+    fn register_if_foldable(&mut self, view: &View<'_>, key_id: KeyId) -> bool {
         let is_foldable = view.is_foldable();
         if is_foldable {
-            self.foldable_keys.insert(slot);
+            self.foldable_keys.insert(key_id);
         }
         is_foldable
     }
 
     /// Updates the number of live keys, the TTL index and the key counts of a flush in progress.
     #[inline]
-    fn recount(&mut self, view: &View<'_>, slot: Slot, before: KeyStateBefore) {
+    fn update_key_counts(&mut self, view: &View<'_>, key_id: KeyId, before: KeyStateBefore) {
         if view.is_live() != before.is_live {
-            let keys_live = &mut self.keys_live[Database::of(view.key()).index()];
+            let keys_live = &mut self.live_key_counts[Database::of(view.key()).index()];
             *keys_live = if before.is_live { *keys_live - 1 } else { *keys_live + 1 };
         }
-        self.deadlines.update(slot, before.ttl_entry, view.ttl_entry());
-        self.flush_marks.recount(before.post_flush, view, slot);
+        self.deadlines.update(key_id, before.ttl_entry, view.ttl_entry());
+        self.flush_marks.recount(before.flush_contribution, view, key_id);
     }
 
     /// Updates the TTL index after a key's hash sum was recomputed.
     pub(super) fn update_ttl_index(&mut self, entry: &Entry, before: KeyStateBefore) {
-        self.deadlines.update(entry.slot, before.ttl_entry, entry.view().ttl_entry());
+        self.deadlines.update(entry.key_id, before.ttl_entry, entry.view().ttl_entry());
     }
 
     /// Records the expiry watermark from a member's encoded claim. `None` removes the member's watermark.
-    pub(super) fn set_member_watermark(&mut self, member: Field, claim: Option<&[u8]>) {
-        match claim.and_then(ExpiryClaim::decode_watermark) {
+    pub(super) fn set_member_watermark(&mut self, member: Field, encoded: Option<&[u8]>) {
+        match encoded.and_then(ExpiryWatermarks::decode_purgeable_until) {
             Some(expiry_watermark) => drop(self.expiry_watermarks.insert(member, expiry_watermark)),
             None => drop(self.expiry_watermarks.remove(&member)),
         }
@@ -189,22 +192,25 @@ impl Indexes {
 
 impl Store {
     /// The deadline of a key, if it has passed at `now`.
-    pub(crate) fn expired_at(&self, key: &[u8], now: WallTime) -> Option<u64> {
+    pub(crate) fn passed_deadline(&self, key: &[u8], now: WallTime) -> Option<u64> {
         self.map.get(key)?.view().deadline().filter(|deadline| *deadline <= now.0)
     }
 
     /// The stamp of the write that set a key's deadline.
     pub(in crate::protocol) fn deadline_stamp(&self, key: &[u8]) -> Option<Stamp> {
-        self.map.get(key)?.view().cell(&role::DEADLINE_NAME).map(|cell| cell.stamp())
+        self.map.get(key)?.view().cell(&role::DEADLINE_FIELD_BYTES).map(|cell| cell.stamp())
     }
 
     /// Returns the number of keys that are visible at `now`.
     pub fn keys_shown(&self, now: WallTime) -> usize {
         // During an asynchronous flush, `keys_live` still includes the flushed keys that are not deleted yet.
         if self.is_flushing() {
-            Database::all().map(|database| self.keys_in(database, now)).map(|(keys, _)| keys).sum()
+            Database::all()
+                .map(|database| self.key_counts_in(database, now))
+                .map(|(keys, _)| keys)
+                .sum()
         } else {
-            self.keys_live().saturating_sub(self.indexes.deadlines.expired(now))
+            self.keys_live().saturating_sub(self.indexes.deadlines.expired_count(now))
         }
     }
 
@@ -217,10 +223,10 @@ impl Store {
     pub fn keys_ending(&self, now: WallTime) -> usize {
         let deadlines = &self.indexes.deadlines;
         if self.is_flushing() {
-            let counts = Database::all().map(|database| self.keys_in(database, now));
+            let counts = Database::all().map(|database| self.key_counts_in(database, now));
             counts.map(|(_, with_deadline)| with_deadline).sum()
         } else {
-            deadlines.live().saturating_sub(deadlines.expired(now))
+            deadlines.live_count().saturating_sub(deadlines.expired_count(now))
         }
     }
 
@@ -237,26 +243,26 @@ impl Store {
 
     /// Returns the earliest deadline and its key.
     pub(in crate::protocol) fn first_expiring(&self) -> Option<(WallTime, Key)> {
-        let (deadline, slot) = self.indexes.deadlines.first()?;
-        Some((WallTime(deadline), self.key_at(slot)?))
+        let (deadline, key_id) = self.indexes.deadlines.first()?;
+        Some((WallTime(deadline), self.key_by_id(key_id)?))
     }
 
     /// Iterates over the TTL index in order of expiry, as (deadline, slot) pairs. It starts at the pair `from`, and
     /// ends with the keys that expire at `until`.
     pub(in crate::protocol) fn expiring_from(
         &self,
-        from: (u64, Slot),
+        from: (u64, KeyId),
         until: WallTime,
-    ) -> impl Iterator<Item = (u64, Slot)> {
+    ) -> impl Iterator<Item = (u64, KeyId)> {
         self.indexes.deadlines.iter_from(from, until)
     }
 
-    pub(in crate::protocol) fn key_at(&self, slot: Slot) -> Option<Key> {
-        self.entry_in(slot.0 as usize).map(|entry| Key::from(entry.stored().key()))
+    pub(in crate::protocol) fn key_by_id(&self, key_id: KeyId) -> Option<Key> {
+        self.entry_by_id(key_id.0 as usize).map(|entry| Key::from(entry.stored().key()))
     }
 
     /// Returns the greatest stamp of a key's cells, or `None` unless the key is in the set `purgeable`.
-    pub(in crate::protocol) fn purgeable(
+    pub(in crate::protocol) fn last_stamp_if_purgeable(
         &self,
         key: &[u8],
         purgeable: &Purgeable,
@@ -266,29 +272,30 @@ impl Store {
 
     /// Whether `member` has declared the key purgeable. If so, that member drops the key's old cells before it merges a
     /// write to the key.
-    pub(crate) fn is_purgeable_at(&self, key: &[u8], member: NodeId) -> bool {
-        self.claims().iter().any(|(node, .., claim)| {
-            *node == member && self.purgeable(key, &claim.purgeable).is_some()
+    pub(crate) fn is_declared_purgeable_by(&self, key: &[u8], member: NodeId) -> bool {
+        self.member_watermarks().iter().any(|(node, .., watermarks)| {
+            *node == member && self.last_stamp_if_purgeable(key, &watermarks.purgeable).is_some()
         })
     }
 
     /// Records which keys all members have declared purgeable.
-    pub(in crate::protocol) fn set_agreed_purgeable(&mut self, agreed: Purgeable) {
-        self.agreed = agreed;
+    pub(in crate::protocol) fn set_agreed_purgeable(&mut self, purgeable_everywhere: Purgeable) {
+        self.purgeable_everywhere = purgeable_everywhere;
     }
 
     /// Whether all members have declared the key purgeable, so that each drops its old cells when the key is written.
     pub(in crate::protocol) fn is_agreed_purgeable(&self, key: &[u8]) -> bool {
-        self.agreed.until > WallTime(0) && self.purgeable(key, &self.agreed).is_some()
+        self.purgeable_everywhere.until > WallTime(0)
+            && self.last_stamp_if_purgeable(key, &self.purgeable_everywhere).is_some()
     }
 
     /// Whether `dots` includes all cells of the key.
-    pub(in crate::protocol) fn is_within(&self, key: &[u8], dots: &VersionVector) -> bool {
-        self.map.get(key).is_none_or(|entry| entry.view().is_within(dots))
+    pub(in crate::protocol) fn has_only_dots_in(&self, key: &[u8], dots: &VersionVector) -> bool {
+        self.map.get(key).is_none_or(|entry| entry.view().has_only_dots_in(dots))
     }
 
     /// The dots of all cells of a key.
-    pub(in crate::protocol) fn dots_at(&self, key: &[u8]) -> Vec<Dot> {
+    pub(in crate::protocol) fn dots_of_key(&self, key: &[u8]) -> Vec<Dot> {
         let entry = self.map.get(key);
         entry.map(|it| it.view().cells().map(|cell| cell.dot()).collect()).unwrap_or_default()
     }
@@ -301,9 +308,9 @@ impl Store {
     /// Purges the key's cells with stamps up to `last_stamp`. Their dots are added to `Indexes::displaced`, like those
     /// of cells that a merge has replaced.
     pub(in crate::protocol) fn purge(&mut self, key: &Key, last_stamp: Stamp) {
-        let mut entry = self.map.lock_unpacked(&mut self.slots, key);
-        let before = KeyStateBefore::capture(&entry.view(), entry.slot, &self.indexes);
-        let Entry { whole, fields, .. } = &mut *entry;
+        let mut entry = self.map.lock_unpacked(&mut self.key_ids, key);
+        let before = KeyStateBefore::capture(&entry.view(), entry.key_id, &self.indexes);
+        let Entry { whole_key_cell: whole, fields, .. } = &mut *entry;
         // If all of the key's fields go, drop them together, which saves hashing each. The loop below drops the rest.
         let all_fields = fields.take_if(|fields| {
             fields.can_drop_in_bulk(key, &self.indexes, |stamp| stamp <= last_stamp)
@@ -314,7 +321,7 @@ impl Store {
         let old = entry.cells().filter(|(_, cell)| cell.stamp() <= last_stamp);
         let old: Vec<Field> = old.map(|(field, _)| Field::new(field)).collect();
         for field in old {
-            if let Some(cell) = entry.take(&field, &mut self.indexes.index) {
+            if let Some(cell) = entry.take_cell(&field, &mut self.indexes.dot_index) {
                 self.indexes.displace(key, &field, cell.as_cell_ref());
             }
         }
@@ -322,7 +329,7 @@ impl Store {
         drop(entry);
         // The store caches the contents of two reserved keys: the members' claims, and the marks of flushes in
         // progress. If this is one of them, rebuild its cache.
-        if is_claims_key(key) {
+        if is_watermarks_key(key) {
             self.indexes.expiry_watermarks.clear();
             for (.., cell) in self.cells_of(key) {
                 self.indexes.set_member_watermark(cell.field, cell.content.value());
@@ -333,26 +340,28 @@ impl Store {
     }
 
     /// How many cells the key in a slot has, and about how much memory they take.
-    pub(in crate::protocol) fn key_size(&self, slot: Slot) -> (usize, usize) {
-        let Some(entry) = self.entry_in(slot.0 as usize) else { return (0, 0) };
-        (entry.view().cells().count(), footprint::key(&entry.view()))
+    pub(in crate::protocol) fn key_size(&self, key_id: KeyId) -> (usize, usize) {
+        let Some(entry) = self.entry_by_id(key_id.0 as usize) else { return (0, 0) };
+        (entry.view().cells().count(), footprint::key_bytes(&entry.view()))
     }
 
     /// Returns a lower bound for the memory of the keys that have expired by `now`. Each has at least a value and a
     /// deadline.
     pub(in crate::protocol) fn expired_bytes_min(&self, now: WallTime) -> usize {
-        footprint::EXPIRING_KEY_MIN * self.indexes.deadlines.expired(now)
+        footprint::EXPIRING_KEY_BYTES_MIN * self.indexes.deadlines.expired_count(now)
     }
 
     /// Returns each member's expiry claim, with the stamp and dot of the cell that stores it, sorted by member.
-    pub(in crate::protocol) fn claims(&self) -> Vec<(NodeId, Stamp, Dot, ExpiryClaim)> {
-        let Some(entry) = self.map.get(CLAIMS_KEY) else { return Vec::new() };
-        let claim = |(field, cell): (&[u8], &Cell)| {
+    pub(in crate::protocol) fn member_watermarks(
+        &self,
+    ) -> Vec<(NodeId, Stamp, Dot, ExpiryWatermarks)> {
+        let Some(entry) = self.map.get(WATERMARKS_KEY) else { return Vec::new() };
+        let decode = |(field, cell): (&[u8], &Cell)| {
             let node = <[u8; 16]>::try_from(field).ok().map(NodeId::from_bytes)?;
-            Some((node, cell.stamp(), cell.dot(), ExpiryClaim::decode(cell.content.value()?)?))
+            Some((node, cell.stamp(), cell.dot(), ExpiryWatermarks::decode(cell.content.value()?)?))
         };
-        let mut claims: Vec<_> = entry.unpacked().cells().filter_map(claim).collect();
-        claims.sort_unstable_by_key(|(node, ..)| *node);
-        claims
+        let mut watermarks: Vec<_> = entry.unpacked().cells().filter_map(decode).collect();
+        watermarks.sort_unstable_by_key(|(node, ..)| *node);
+        watermarks
     }
 }

@@ -14,8 +14,8 @@
 
 use std::collections::BTreeSet;
 
-use super::index::Slot;
-use super::map::{Guard, Map};
+use super::index::KeyId;
+use super::map::{Map, ReadGuard};
 use super::view::View;
 use super::{Indexes, Store};
 use crate::protocol::model::cell::{Field, Key, is_reserved};
@@ -40,21 +40,21 @@ pub(in crate::protocol) fn is_marks_key(key: &[u8]) -> bool {
 #[derive(Default)]
 pub(super) struct FlushMarks {
     /// `None` if no database has a mark.
-    all: Option<Box<[Option<FlushMark>; DATABASE_INDEXES]>>,
+    by_database: Option<Box<[Option<FlushMark>; DATABASE_INDEXES]>>,
 }
 
 /// A mark's stamp, with the number and the deadlines of the live keys that are newer.
 struct FlushMark {
     stamp: Stamp,
-    live: usize,
-    deadlines: BTreeSet<(u64, Slot)>,
+    live_count: usize,
+    deadlines: BTreeSet<(u64, KeyId)>,
 }
 
 /// A live key that is newer than its database's mark.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct PostFlushKey {
     database: Database,
-    deadline: Option<(u64, Slot)>,
+    deadline: Option<(u64, KeyId)>,
 }
 
 impl View<'_> {
@@ -67,7 +67,7 @@ impl View<'_> {
 impl Map {
     /// The entry of a key, unless a flush hides it.
     #[inline]
-    pub(super) fn get_unless_flushed(&self, key: &[u8]) -> Option<Guard<'_>> {
+    pub(super) fn get_unless_flushed(&self, key: &[u8]) -> Option<ReadGuard<'_>> {
         let mark = if self.has_flush_marks() { self.read_mark(Database::of(key)) } else { None };
         self.get(key).filter(|entry| mark.is_none_or(|mark| !entry.view().is_older_than(mark)))
     }
@@ -85,13 +85,13 @@ impl Map {
 
 impl FlushMarks {
     fn of(&self, database: Database) -> Option<&FlushMark> {
-        self.all.as_ref()?[database.index()].as_ref()
+        self.by_database.as_ref()?[database.index()].as_ref()
     }
 
     /// Whether a flush hides this key.
     #[inline]
     pub(super) fn hides(&self, entry: &View<'_>) -> bool {
-        self.all.is_some()
+        self.by_database.is_some()
             && self
                 .of(Database::of(entry.key()))
                 .is_some_and(|mark| entry.is_older_than(mark.stamp))
@@ -99,49 +99,55 @@ impl FlushMarks {
 
     /// Returns the key's contribution to its mark's totals, or `None` unless the key is live and newer than a mark.
     #[inline]
-    pub(super) fn post_flush(&self, entry: &View<'_>, slot: Slot) -> Option<PostFlushKey> {
-        self.all.as_ref()?;
+    pub(super) fn contribution(&self, entry: &View<'_>, key_id: KeyId) -> Option<PostFlushKey> {
+        self.by_database.as_ref()?;
         let database = Database::of(entry.key());
         let is_newer = !entry.is_older_than(self.of(database)?.stamp);
         (is_newer && entry.is_live() && !is_reserved(entry.key())).then(|| PostFlushKey {
             database,
-            deadline: entry.deadline().map(|deadline| (deadline, slot)),
+            deadline: entry.deadline().map(|deadline| (deadline, key_id)),
         })
     }
 
     /// Updates the mark's totals after a key has changed. `before` is the key's contribution before the change.
     #[inline]
-    pub(super) fn recount(&mut self, before: Option<PostFlushKey>, entry: &View<'_>, slot: Slot) {
-        let after = self.post_flush(entry, slot);
-        let Some(all) = self.all.as_mut().filter(|_| before != after) else { return };
+    pub(super) fn recount(
+        &mut self,
+        before: Option<PostFlushKey>,
+        entry: &View<'_>,
+        key_id: KeyId,
+    ) {
+        let after = self.contribution(entry, key_id);
+        let Some(all) = self.by_database.as_mut().filter(|_| before != after) else { return };
         if let Some(PostFlushKey { database, deadline }) = before
             && let Some(mark) = &mut all[database.index()]
         {
-            mark.live -= 1;
+            mark.live_count -= 1;
             deadline.iter().for_each(|it| _ = mark.deadlines.remove(it));
         }
         if let Some(PostFlushKey { database, deadline }) = after
             && let Some(mark) = &mut all[database.index()]
         {
-            mark.live += 1;
+            mark.live_count += 1;
             mark.deadlines.extend(deadline);
         }
     }
 
     /// Sets a database's mark, with empty totals, or removes it if `stamp` is `None`.
     fn set(&mut self, database: Database, stamp: Option<Stamp>) {
-        let mark = stamp.map(|stamp| FlushMark { stamp, live: 0, deadlines: BTreeSet::new() });
-        self.all.get_or_insert_default()[database.index()] = mark;
-        self.all.take_if(|all| all.iter().all(Option::is_none));
+        let mark =
+            stamp.map(|stamp| FlushMark { stamp, live_count: 0, deadlines: BTreeSet::new() });
+        self.by_database.get_or_insert_default()[database.index()] = mark;
+        self.by_database.take_if(|all| all.iter().all(Option::is_none));
     }
 }
 
 impl Indexes {
     /// Returns how many keys of a database have not expired at `now`, hidden ones included, and how many of those have
     /// a deadline.
-    fn unexpired_in(&self, database: Database, now: WallTime) -> (usize, usize) {
+    fn unexpired_counts_in(&self, database: Database, now: WallTime) -> (usize, usize) {
         let (with_deadline, expired) = self.deadlines.count_in(database, now);
-        (self.keys_live[database.index()].saturating_sub(expired), with_deadline - expired)
+        (self.live_key_counts[database.index()].saturating_sub(expired), with_deadline - expired)
     }
 }
 
@@ -155,14 +161,14 @@ impl Store {
             }
             self.indexes.flush_marks.set(database, stamp);
             // A mark that comes from the log is newer than every key, so its totals start at zero. One from a snapshot
-            // or a full copy may arrive after newer keys, which must then be counted. `newest` is the greatest stamp
+            // or a full copy may arrive after newer keys, which must then be counted. `greatest_stamp` is the greatest stamp
             // that a client's cell has had.
-            if stamp.is_some_and(|stamp| Some(stamp) <= self.indexes.newest) {
-                let entries =
-                    (0..self.slots()).filter_map(|slot| self.map.get_by_slot(&self.slots, slot));
+            if stamp.is_some_and(|stamp| Some(stamp) <= self.indexes.greatest_stamp) {
+                let entries = (0..self.key_id_count())
+                    .filter_map(|key_id| self.map.get_by_id(&self.key_ids, key_id));
                 for entry in entries.filter(|entry| Database::of(entry.stored().key()) == database)
                 {
-                    self.indexes.flush_marks.recount(None, &entry.view(), entry.stored().slot());
+                    self.indexes.flush_marks.recount(None, &entry.view(), entry.stored().key_id());
                 }
             }
         }
@@ -172,7 +178,7 @@ impl Store {
     /// Whether any database has a mark.
     #[inline]
     pub(in crate::protocol) fn is_flushing(&self) -> bool {
-        self.indexes.flush_marks.all.is_some()
+        self.indexes.flush_marks.by_database.is_some()
     }
 
     /// Whether a database has a mark.
@@ -181,7 +187,7 @@ impl Store {
     }
 
     /// Whether a flush hides a key.
-    pub(in crate::protocol) fn is_flushed(&self, key: &[u8]) -> bool {
+    pub(in crate::protocol) fn is_hidden_by_flush(&self, key: &[u8]) -> bool {
         self.is_flushing()
             && self.map.get(key).is_some_and(|entry| self.indexes.flush_marks.hides(&entry.view()))
     }
@@ -195,37 +201,37 @@ impl Store {
     }
 
     /// Returns the key in a slot and about how many cells it has, if it awaits the sweep.
-    pub(in crate::protocol) fn unswept_in(
+    pub(in crate::protocol) fn key_awaiting_sweep(
         &self,
-        slot: usize,
+        key_id: usize,
         now: WallTime,
     ) -> Option<(Key, usize)> {
-        let entry = self.entry_in(slot)?;
+        let entry = self.entry_by_id(key_id)?;
         let entry = entry.view();
         (self.indexes.flush_marks.hides(&entry) && entry.kind(now).is_some())
             .then(|| (entry.owned_key(), 1 + entry.field_count()))
     }
 
     /// The databases that have a mark, each with how many of its keys await the sweep.
-    pub(in crate::protocol) fn unswept(
+    pub(in crate::protocol) fn counts_awaiting_sweep(
         &self,
         now: WallTime,
     ) -> impl Iterator<Item = (Database, usize)> {
         let marked =
             Database::all().filter(|database| self.indexes.flush_marks.of(*database).is_some());
         marked.map(move |database| {
-            let (unexpired, _) = self.indexes.unexpired_in(database, now);
-            let (visible, _) = self.keys_in(database, now);
+            let (unexpired, _) = self.indexes.unexpired_counts_in(database, now);
+            let (visible, _) = self.key_counts_in(database, now);
             (database, unexpired.saturating_sub(visible))
         })
     }
 
     /// How many keys of a database exist at `now`, and how many of those have a deadline.
-    pub(crate) fn keys_in(&self, database: Database, now: WallTime) -> (usize, usize) {
+    pub(crate) fn key_counts_in(&self, database: Database, now: WallTime) -> (usize, usize) {
         let Some(mark) = self.indexes.flush_marks.of(database) else {
-            return self.indexes.unexpired_in(database, now);
+            return self.indexes.unexpired_counts_in(database, now);
         };
-        let expired = mark.deadlines.range(..=(now.0, Slot(u32::MAX))).count();
-        (mark.live - expired, mark.deadlines.len() - expired)
+        let expired = mark.deadlines.range(..=(now.0, KeyId(u32::MAX))).count();
+        (mark.live_count - expired, mark.deadlines.len() - expired)
     }
 }

@@ -6,22 +6,22 @@
 //!
 //! A fold drops the origins that nobody writes under any more (`lifecycle::folding` has the protocol). In the store it
 //! has three effects:
-//! - `merge_dropped` merges those origins' counts and adds, but only if the fold was made in eventual mode. For
+//! - `merge_dropped_origins` merges those origins' counts and adds, but only if the fold was made in eventual mode. For
 //!   example, their counts 2, 3 and 4 of one counter become one count of 9. Every replica has the same cells of those
 //!   origins, so all compute the same result.
-//! - `prune_seen` removes their dots from the cells' causal contexts.
+//! - `prune_causal_contexts` removes their dots from the cells' causal contexts.
 //! - `drop_obsolete_metadata` removes what the reserved keys still say about former members and earlier folds.
 //!
-//! A `Fold` records which dots all members had when it was made: `Fold::holds` tests those of the dropped origins, and
+//! A `Fold` records which dots all members had when it was made: `Fold::lists` tests those of the dropped origins, and
 //! `parameters.cut` has those of the other origins. Its *marker* is the one dot that replaces the dropped origins in
 //! version vectors. A slot here is the number that the store has given a key.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::claim::{CLAIMS_KEY, is_claims_key};
-use super::index::Slot;
-use super::map::Guard;
+use super::claim::{WATERMARKS_KEY, is_watermarks_key};
+use super::index::KeyId;
+use super::map::ReadGuard;
 use super::version::Cell;
 use super::view::{CellView, View};
 use super::{Provenances, Store, footprint};
@@ -49,7 +49,7 @@ impl Store {
     /// origins in the store.
     pub(in crate::protocol) fn folded_dots(&self, vector: &VersionVector) -> VersionVector {
         let mut dots = VersionVector::default();
-        let origins = self.indexes.index.origins().filter(|it| vector.origin(*it).is_none());
+        let origins = self.indexes.dot_index.origins().filter(|it| vector.origin(*it).is_none());
         origins.for_each(|origin| dots.insert_all(origin, 1, u64::MAX));
         dots
     }
@@ -83,17 +83,17 @@ impl Store {
     }
 
     /// Merges the dropped origins' cells into one count per counter and one add per set member. Each change is a new
-    /// version of a cell, and is passed to `record` for the journal. As with any version, replaying it over an earlier
+    /// version of a cell, and is passed to `journal` for the journal. As with any version, replaying it over an earlier
     /// or later state is safe.
-    pub(in crate::protocol) fn merge_dropped(
+    pub(in crate::protocol) fn merge_dropped_origins(
         &mut self,
         fold: &Fold,
-        mut record: impl FnMut(Stamp, u64, &CellWrite),
+        mut journal: impl FnMut(Stamp, u64, &CellWrite),
     ) {
         // These merges are not client writes, so turn off conflict records meanwhile.
-        let was_recording = std::mem::take(&mut self.indexes.losses.is_on);
-        for slot in std::mem::take(&mut self.indexes.foldable_keys) {
-            let Some(key) = self.key_at(slot) else { continue };
+        let was_recording = std::mem::take(&mut self.indexes.losses.is_recording);
+        for key_id in std::mem::take(&mut self.indexes.foldable_keys) {
+            let Some(key) = self.key_by_id(key_id) else { continue };
             let mergeable_groups = self.mergeable_groups(&key, fold);
             let _multi_cell_write =
                 (!mergeable_groups.is_empty()).then(|| self.reader.begin_multi_cell_write());
@@ -103,23 +103,23 @@ impl Store {
                 // The fold's floor is a Lamport counter above the old versions and below every future write. With that
                 // stamp, the new version replaces the old one, and loses to any later write.
                 let stamp = Stamp { epoch: fold.parameters.epoch, lamport: fold.floor(), ..stamp };
-                record(stamp, dot.seq, &cell);
+                journal(stamp, dot.seq, &cell);
                 self.merge(stamp, dot.seq, cell);
                 // If the new version is a tombstone, collect it at once. No peer needs it, because each applies the
                 // fold itself.
-                self.collect(dot);
+                self.collect_tombstone(dot);
             }
             self.clear_displaced();
             // The key stays a candidate for the next fold if it still has several counts, or several adds of one
             // member.
-            let mut entry = self.map.lock_unpacked(&mut self.slots, &key);
+            let mut entry = self.map.lock_unpacked(&mut self.key_ids, &key);
             let is_foldable = entry.view().is_foldable();
             if let Some(fields) = &mut entry.fields {
                 fields.is_fold_candidate = is_foldable;
-                self.indexes.foldable_keys.extend(fields.is_fold_candidate.then_some(slot));
+                self.indexes.foldable_keys.extend(fields.is_fold_candidate.then_some(key_id));
             }
         }
-        self.indexes.losses.is_on = was_recording;
+        self.indexes.losses.is_recording = was_recording;
     }
 
     /// Returns the groups of a key's cells that can each be merged into one cell: the dropped origins' counts, or their
@@ -134,7 +134,7 @@ impl Store {
         let mut mergeable_groups = BTreeMap::<_, Vec<(&[u8], &Cell)>>::new();
         for (field, cell) in entry.cells() {
             let is_dropped = |owner| fold.drops(owner) && fold.drops(cell.dot().origin);
-            if cell.is_live() && role::owner(key, field).is_some_and(is_dropped) {
+            if cell.is_live() && role::origin_in_field(key, field).is_some_and(is_dropped) {
                 // Group by the field without its owner. What remains names the set member, or is the same for all
                 // counts.
                 let group = (role::set_prefix_of(field), cell.seen().expired_until());
@@ -158,19 +158,19 @@ impl Store {
     /// the fold, unless the fold lists it as `kept`.
     pub(in crate::protocol) fn drop_obsolete_metadata(&mut self, fold: &Fold) {
         let is_obsolete = |dot: &Dot| {
-            (fold.parameters.cut.contains(*dot) || fold.holds(*dot))
+            (fold.parameters.cut.contains(*dot) || fold.lists(*dot))
                 && fold.parameters.kept.binary_search(dot).is_err()
         };
         // The roster's key is the reserved prefix itself.
-        for key in [RESERVED_PREFIX, CLAIMS_KEY, FOLD_KEY] {
+        for key in [RESERVED_PREFIX, WATERMARKS_KEY, FOLD_KEY] {
             for (_, _, cell) in
                 self.cells_of(key).into_iter().filter(|(_, dot, _)| is_obsolete(dot))
             {
-                let mut entry = self.map.lock_unpacked(&mut self.slots, key);
-                if let Some(old) = entry.take(&cell.field, &mut self.indexes.index) {
+                let mut entry = self.map.lock_unpacked(&mut self.key_ids, key);
+                if let Some(old) = entry.take_cell(&cell.field, &mut self.indexes.dot_index) {
                     self.indexes.remove_cell(&cell.key, &cell.field, old.as_cell_ref());
                 }
-                if is_claims_key(key) {
+                if is_watermarks_key(key) {
                     self.indexes.set_member_watermark(cell.field, None);
                 }
             }
@@ -179,41 +179,45 @@ impl Store {
         self.provenances = Provenances::default();
     }
 
-    /// Removes the dropped origins' dots from the causal contexts of the live cells in `slots`. A context has two
-    /// parts: `seen`, the versions that the cell's writer had seen, and `absorbed_dots`, further versions that the cell
+    /// Removes the dropped origins' dots from the causal contexts of the live cells in `key_ids`. A context has two
+    /// parts: `seen`, the versions that the cell's writer had seen, and `beaten_dots`, further versions that the cell
     /// has beaten at this replica.
     ///
     /// A cell that is newer than the fold keeps those dots until the next fold. Some member may not have received that
     /// cell yet, and still store the version that it replaced. If the context no longer listed that version, the member
     /// would take the two for concurrent writes, and report a conflict.
-    pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
-        for slot in slots {
-            let may_have_context = |guard: &Guard<'_>| match guard.view() {
-                View::Packed(record) => record.items().any(|cell| cell.has_context()),
+    pub(in crate::protocol) fn prune_causal_contexts(
+        &mut self,
+        key_ids: Range<usize>,
+        fold: &Fold,
+    ) {
+        for key_id in key_ids {
+            let may_have_context = |guard: &ReadGuard<'_>| match guard.view() {
+                View::Packed(record) => record.iter_cells().any(|cell| cell.has_causal_context()),
                 View::Unpacked(_) => true,
             };
-            let Some(guard) = self.entry_in(slot).filter(may_have_context) else { continue };
+            let Some(guard) = self.entry_by_id(key_id).filter(may_have_context) else { continue };
             let entry = guard.unpacked();
             let (key, provenances) = (entry.key.clone(), &mut Provenances::default());
-            let predates_fold = |dot| fold.parameters.cut.contains(dot) || fold.holds(dot);
+            let predates_fold = |dot| fold.parameters.cut.contains(dot) || fold.lists(dot);
             let pruned = entry
                 .cells()
                 .filter(|(_, cell)| cell.is_live() && predates_fold(cell.dot()))
                 .filter_map(|(field, cell)| {
                     // Of two versions of a set add, the one that has seen the owner's later write wins. The owner's dot
                     // must therefore stay, even if the owner is dropped.
-                    let owner = role::owner(&key, field);
+                    let owner = role::origin_in_field(&key, field);
                     let is_dropped = |origin: Origin| Some(origin) != owner && fold.drops(origin);
-                    let (seen, absorbed_dots) =
-                        (cell.seen().without(is_dropped), cell.absorbed_dots().without(is_dropped));
+                    let (seen, beaten_dots) =
+                        (cell.seen().without(is_dropped), cell.beaten_dots().without(is_dropped));
                     // `without` returns `None` if it has nothing to remove. Skip the cell if that is so for both parts.
-                    seen.as_ref().or(absorbed_dots.as_ref())?;
+                    seen.as_ref().or(beaten_dots.as_ref())?;
                     let seen = seen.unwrap_or_else(|| cell.seen().clone());
                     let mut new =
                         provenances.cell(cell.stamp(), cell.dot().seq, cell.content.clone(), seen);
-                    let absorbed_dots = absorbed_dots.as_ref().unwrap_or(cell.absorbed_dots());
-                    if !absorbed_dots.entries().is_empty() {
-                        new.add_absorbed_dots(absorbed_dots);
+                    let beaten_dots = beaten_dots.as_ref().unwrap_or(cell.beaten_dots());
+                    if !beaten_dots.entries().is_empty() {
+                        new.add_beaten_dots(beaten_dots);
                     }
                     Some((Field::new(field), new))
                 });
@@ -224,7 +228,7 @@ impl Store {
             if pruned.is_empty() {
                 continue;
             }
-            let mut entry = self.map.lock_unpacked(&mut self.slots, &key);
+            let mut entry = self.map.lock_unpacked(&mut self.key_ids, &key);
             for (field, new) in pruned {
                 if let Some(cell) = entry.cell_mut(&field) {
                     *cell = new;
@@ -240,20 +244,21 @@ impl Store {
     }
 
     /// Finds the next key at or after the slot `from` whose cells a fold could merge. Returns its slot, and about how
-    /// much memory a fold would free in it if `writers` origins remain.
+    /// much memory a fold would free in it if `origin_count` origins remain.
     pub(in crate::protocol) fn next_foldable(
         &self,
-        from: Slot,
-        writers: usize,
-    ) -> Option<(Slot, usize)> {
-        let slot = *self.indexes.foldable_keys.range(from..).next()?;
-        let excess_cells = self.entry_in(slot.0 as usize).map(|entry| {
+        from: KeyId,
+        origin_count: usize,
+    ) -> Option<(KeyId, usize)> {
+        let key_id = *self.indexes.foldable_keys.range(from..).next()?;
+        let excess_cells = self.entry_by_id(key_id.0 as usize).map(|entry| {
             let view = entry.view();
-            let excess_counts = view.live(Role::Count).saturating_sub(writers);
-            let excess_adds = view.live(Role::Set).saturating_sub(view.member_count() * writers);
+            let excess_counts = view.live_count(Role::Count).saturating_sub(origin_count);
+            let excess_adds =
+                view.live_count(Role::Set).saturating_sub(view.member_count() * origin_count);
             excess_counts + excess_adds
         });
-        Some((slot, footprint::PER_ORIGIN_CELL * excess_cells.unwrap_or(0)))
+        Some((key_id, footprint::PER_ORIGIN_CELL_BYTES * excess_cells.unwrap_or(0)))
     }
 }
 
@@ -268,13 +273,13 @@ fn merge_group(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
         let earlier = group.iter().map(|(stamp, _, cell)| (*stamp, cell));
         let counts = earlier.chain([(latest_stamp, &latest)]);
         let values = counts.clone().filter_map(|(_, cell)| cell.content.value());
-        let sum: i128 = values.map(|value| i128::from(role::count_sum(value))).sum();
-        let Ok(sum) = i64::try_from(sum) else { return Vec::new() };
+        let total: i128 = values.map(|value| i128::from(role::count_total(value))).sum();
+        let Ok(total) = i64::try_from(total) else { return Vec::new() };
         let last_increment =
             counts.map(|(stamp, cell)| role::last_increment_stamp(&cell.content, stamp)).max();
         // From wire level 24 on, a merged count stores the stamp of its last increment. Below that, the fold's `level`
         // is `None`, and no stamp is stored.
-        latest.content = role::merged_count(sum, fold.parameters.level.and(last_increment));
+        latest.content = role::merged_count_value(total, fold.parameters.level.and(last_increment));
     }
     group.iter_mut().for_each(|(.., cell)| cell.content = Content::Tombstone);
     group.extend(is_count.then_some((latest_stamp, latest_dot, latest)));

@@ -4,7 +4,7 @@
 //! stored. A small key is *packed* into one byte string, a `Record`. Any other key is *unpacked*, and an unpacked key
 //! with many fields is *large*.
 //!
-//! A key's memory has two parts. Its `content` is the field names and values of its live cells. Its `structure` is the
+//! A key's memory has two parts. Its `content` is the field names and values of its live cells. Its `structure_bytes` is the
 //! rest: the key's name and the store's overhead. Tombstones are counted separately.
 
 use super::record::Record;
@@ -43,38 +43,38 @@ const TOMBSTONE_BYTES: usize = 88;
 
 /// The approximate size of one origin's cell in a counter or a set member. A fold frees this much for each cell that it
 /// merges into another.
-pub(super) const PER_ORIGIN_CELL: usize = 112;
+pub(super) const PER_ORIGIN_CELL_BYTES: usize = 112;
 
 /// The minimum size of a key with a TTL.
-pub(super) const EXPIRING_KEY_MIN: usize =
+pub(super) const EXPIRING_KEY_BYTES_MIN: usize =
     PACKED_KEY_BYTES + PACKED_FIELD_BYTES + TTL_INDEX_ENTRY_BYTES;
 
 /// Returns the memory that one tombstone takes.
-pub(super) fn tombstone(key: &[u8], field: &[u8]) -> usize {
+pub(super) fn tombstone_bytes(key: &[u8], field: &[u8]) -> usize {
     TOMBSTONE_BYTES + key.len() + field.len()
 }
 
 /// Returns the bytes of a live cell's field and value, or 0 for a tombstone.
 #[inline]
-pub(super) fn content(field: &[u8], cell: CellRef<'_>) -> usize {
+pub(super) fn content_bytes(field: &[u8], cell: CellRef<'_>) -> usize {
     cell.value.map_or(0, |value| field.len() + value.len())
 }
 
-/// Returns the `structure` of a packed key that holds only a string.
+/// Returns the `structure_bytes` of a packed key that holds only a string.
 #[inline]
-pub(super) fn plain(key: &[u8]) -> usize {
+pub(super) fn string_structure_bytes(key: &[u8]) -> usize {
     PACKED_KEY_BYTES + key.len()
 }
 
 /// Returns the memory that a key's live cells take beyond their [`content`]. It runs in constant time.
 #[inline]
-pub(super) fn structure(view: &View<'_>) -> usize {
+pub(super) fn structure_bytes(view: &View<'_>) -> usize {
     if let View::Packed(record) = view {
-        return packed(record);
+        return packed_structure_bytes(record);
     }
-    let live = |role| view.fields().map_or(0, |it| it.live(role));
+    let live = |role| view.fields().map_or(0, |it| it.live_count(role));
     let (live_fields, all_fields) =
-        view.fields().map_or((0, 0), |fields| (fields.live_total(), fields.cells.len()));
+        view.fields().map_or((0, 0), |fields| (fields.live_cell_count(), fields.cells.len()));
     let overhead = if live_fields == 0 && view.string().is_none() {
         return 0;
     } else if all_fields > LARGE_FIELDS {
@@ -87,16 +87,16 @@ pub(super) fn structure(view: &View<'_>) -> usize {
     view.key().len() + overhead + live(Role::Deadline) * TTL_INDEX_ENTRY_BYTES
 }
 
-/// Like `structure`, for a packed key.
+/// Like `structure_bytes`, for a packed key.
 #[inline(always)]
-pub(super) fn packed(record: &Record<'_>) -> usize {
+pub(super) fn packed_structure_bytes(record: &Record<'_>) -> usize {
     // A record's *control* cells apply to the whole key, such as its deadline. The one with `Role::Other` stores the
     // string. All other cells are *elements*, such as a hash's fields.
     let has_live_control = |role| record.control(role).is_some_and(|it| it.value.is_some());
     let (elements, deadlines) =
-        (usize::from(record.header.live), usize::from(has_live_control(Role::Deadline)));
+        (usize::from(record.header.live_count), usize::from(has_live_control(Role::Deadline)));
     if elements + deadlines == 0 {
-        return if has_live_control(Role::Other) { plain(record.key) } else { 0 };
+        return if has_live_control(Role::Other) { string_structure_bytes(record.key) } else { 0 };
     }
     let fields_name_origins = matches!(record.header.role, Role::Count | Role::Set | Role::List);
     let element_overhead = if fields_name_origins {
@@ -104,15 +104,15 @@ pub(super) fn packed(record: &Record<'_>) -> usize {
     } else {
         PACKED_FIELD_BYTES
     };
-    plain(record.key)
+    string_structure_bytes(record.key)
         + PACKED_FIELDS_EXTRA_BYTES
         + elements * element_overhead
         + deadlines * (PACKED_FIELD_BYTES + TTL_INDEX_ENTRY_BYTES)
 }
 
 /// Returns the total memory of a key's live cells.
-pub(super) fn key(view: &View<'_>) -> usize {
-    structure(view) + view.cells().filter_map(|cell| cell.content_bytes()).sum::<usize>()
+pub(super) fn key_bytes(view: &View<'_>) -> usize {
+    structure_bytes(view) + view.cells().filter_map(|cell| cell.content_bytes()).sum::<usize>()
 }
 
 #[cfg(test)]
@@ -133,7 +133,7 @@ mod tests {
             let size = rng.choice([1, 3, 20, 300]).unwrap();
             let field = match rng.u16(..size) {
                 0 => Field::whole_key(),
-                name => role::hash_name(&name.to_le_bytes()).field(),
+                name => role::hash_field_buf(&name.to_le_bytes()).field(),
             };
             let length = rng.choice([None, Some(1), Some(20), Some(600)]).unwrap();
             let content = length.map_or(Content::Tombstone, |it| Content::from(&vec![0; it][..]));
@@ -142,7 +142,8 @@ mod tests {
                 store.purge(&name, stamp);
             }
             store.merge(stamp, seq, CellWrite { key: name, field, content, seen: Seen::default() });
-            let live: usize = store.keys().map(|it| key(&store.map.get(&it).unwrap().view())).sum();
+            let live: usize =
+                store.keys().map(|it| key_bytes(&store.map.get(&it).unwrap().view())).sum();
             assert_eq!(store.memory_bytes(), live + store.tombstone_bytes(), "{seq}");
         }
     }

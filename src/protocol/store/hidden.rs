@@ -24,7 +24,7 @@ use super::concurrent::VALUE_ROLES;
 use super::entry::Entry;
 use super::visible::Kind;
 use crate::protocol::model::cell::{Field, Key};
-use crate::protocol::model::conflict::{RECORDS_PER_KEY, Record};
+use crate::protocol::model::conflict::{RECORDS_PER_KEY_MAX, Record};
 use crate::protocol::model::role::Role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -54,7 +54,7 @@ impl Candidates {
 
     /// Adds a cell that has arrived in a key with values of another type.
     #[cold]
-    pub(super) fn add_arrival(&mut self, key: &Key, field: &Field, stamp: Stamp) {
+    pub(super) fn add_new_cell(&mut self, key: &Key, field: &Field, stamp: Stamp) {
         let candidate = Candidate { field: field.clone(), stamp, was_visible: false };
         self.0.entry(key.clone()).or_default().push(candidate);
     }
@@ -83,18 +83,18 @@ impl Entry {
     pub(super) fn has_other_type(&self, field: &[u8]) -> bool {
         let Some(fields) = &self.fields else { return false };
         if field.is_empty() {
-            return self.view().live_elements() > 0;
+            return self.view().live_element_count() > 0;
         }
         let role = Role::of(field);
-        let has_other_elements = || self.view().live_elements() > fields.live(role);
-        let has_string = || self.whole.as_ref().is_some_and(|whole| whole.is_live());
+        let has_other_elements = || self.view().live_element_count() > fields.live_count(role);
+        let has_string = || self.whole_key_cell.as_ref().is_some_and(|whole| whole.is_live());
         VALUE_ROLES.contains(&role)
             && (has_other_elements() || (role != Role::Count && has_string()))
     }
 
     /// Returns the visible type, if a removal at `field` could make another type visible and the key is cheap to read.
     #[inline]
-    pub(super) fn contested_kind(&self, field: &[u8]) -> Option<Kind> {
+    pub(super) fn visible_kind_at_risk(&self, field: &[u8]) -> Option<Kind> {
         let is_contested = !field.is_empty()
             && self.has_other_type(field)
             && self.view().field_count() <= CHEAP_READ_CELLS_MAX;
@@ -105,16 +105,16 @@ impl Entry {
 impl Store {
     /// Whether the record's loser may still become visible, because it is only hidden and the rest of a delta may
     /// remove what hides it. The caller should then delay the record. Always false for a key with many cells.
-    pub(crate) fn may_uncover(&self, record: &Record) -> bool {
+    pub(crate) fn may_become_visible(&self, record: &Record) -> bool {
         self.stamp(record.loser.dot()).is_some() && self.is_cheap_to_read(&record.key)
     }
 
     /// Drains the candidates, and returns conflict records for those that are hidden, except for the dots in
-    /// `recorded`. Also returns how many records were skipped because their key has more than `RECORDS_PER_KEY`.
-    pub(super) fn take_hidden(&mut self, recorded: &BTreeSet<Dot>) -> (Vec<Record>, u64) {
-        let (mut records, mut skipped) = (Vec::new(), 0);
-        for (key, mut candidates) in std::mem::take(&mut self.indexes.losses.hidden.0) {
-            if !self.is_cheap_to_read(&key) && !self.must_read(&key, &candidates) {
+    /// `recorded`. Also returns how many records were skipped because their key has more than `RECORDS_PER_KEY_MAX`.
+    pub(super) fn take_hidden_records(&mut self, recorded: &BTreeSet<Dot>) -> (Vec<Record>, u64) {
+        let (mut records, mut skipped_count) = (Vec::new(), 0);
+        for (key, mut candidates) in std::mem::take(&mut self.indexes.losses.possibly_hidden.0) {
+            if !self.is_cheap_to_read(&key) && !self.must_check_large_key(&key, &candidates) {
                 continue;
             }
             candidates
@@ -123,11 +123,11 @@ impl Store {
                 .dedup_by(|one, other| (one.stamp, &one.field) == (other.stamp, &other.field));
             let mut lost = self.evaluate_hidden(&key, &candidates);
             lost.retain(|it| !recorded.contains(&it.loser.dot()));
-            let excess = lost.len().saturating_sub(RECORDS_PER_KEY);
-            skipped += excess as u64;
+            let excess = lost.len().saturating_sub(RECORDS_PER_KEY_MAX);
+            skipped_count += excess as u64;
             records.extend(lost.drain(excess..));
         }
-        (records, skipped)
+        (records, skipped_count)
     }
 
     fn is_cheap_to_read(&self, key: &Key) -> bool {
@@ -141,17 +141,17 @@ impl Store {
     ///   the node that has to make the records, like B in the module docs.
     ///
     /// So ordinary writes of the visible type cause no read, even while the key still has hidden values.
-    fn must_read(&self, key: &Key, candidates: &[Candidate]) -> bool {
+    fn must_check_large_key(&self, key: &Key, candidates: &[Candidate]) -> bool {
         let Some(lowest) = candidates.iter().map(|it| it.stamp).min() else { return false };
-        if self.indexes.newest.is_some_and(|it| it.epoch > lowest.epoch) {
+        if self.indexes.greatest_stamp.is_some_and(|it| it.epoch > lowest.epoch) {
             return true;
         }
         // A field's `Role` tells its type. `None` stands for the cell of a string, which has the empty field.
         let role_of = |field: &[u8]| (!field.is_empty()).then(|| Role::of(field));
         let candidate_roles = BTreeSet::from_iter(candidates.iter().map(|it| role_of(&it.field)));
         // If there are too many own writes to check, reading the key is cheaper.
-        let Some(own_dots) = self.own_dots_above(key, lowest) else { return true };
-        own_dots
+        let Some(local_dots) = self.local_dots_above(key, lowest) else { return true };
+        local_dots
             .into_iter()
             .filter_map(|dot| {
                 self.read_by_dot(dot, |view, cell| {

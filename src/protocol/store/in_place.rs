@@ -12,16 +12,16 @@
 //! - A plain value for an existing field of a large key.
 //!
 //! Each case also updates the store's indexes and totals. The index of dots stores a cell's `location`: the number of
-//! its key (`slot`) and, in a large key, the cell's number within the key (`place`). For a packed key that is 0.
+//! its key (`key_id`) and, in a large key, the cell's number within the key (`cell_index`). For a packed key that is 0.
 
 use super::entry::Entry;
 use super::expiring::KeyStateBefore;
-use super::index::{CellLocation, Slot};
-use super::locked::Locked;
+use super::index::{CellLocation, KeyId};
+use super::locked::LockedKey;
 use super::record::{Editor, PackedCell, Record, SplitField};
 use super::version::{Cell, CellRef};
 use super::view::View;
-use super::{Indexes, NewCell, hash_name, hash_version};
+use super::{Indexes, NewCell, hash_key_and_field, hash_version};
 use crate::protocol::model::cell::{Key, Seen};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::role::{self, Role};
@@ -31,31 +31,31 @@ impl Indexes {
     /// Merges a cell of a client's key, which the caller has `locked`. An empty `field` means the whole-key cell, here
     /// a string.
     ///
-    /// `absorbed_dots` are added to the cell's causal context. They are empty unless the cell comes from a snapshot,
-    /// which records the versions that the cell had beaten. `is_last` is false if another cell of the same key follows
+    /// `beaten_dots` are added to the cell's causal context. They are empty unless the cell comes from a snapshot,
+    /// which records the versions that the cell had beaten. `is_last_of_key` is false if another cell of the same key follows
     /// at once.
     #[inline]
     pub(super) fn merge_in_place(
         &mut self,
-        locked: &mut Locked<'_>,
+        locked: &mut LockedKey<'_>,
         (key, field): (&Key, &[u8]),
-        (new, absorbed_dots): (&NewCell, &Seen),
-        is_last: bool,
+        (new, beaten_dots): (&NewCell, &Seen),
+        is_last_of_key: bool,
     ) -> bool {
-        let slot = locked.slot();
+        let key_id = locked.key_id();
         let is_plain = new.content.value().is_some()
             && new.seen.entries().is_empty()
-            && absorbed_dots.entries().is_empty();
+            && beaten_dots.entries().is_empty();
         if field.is_empty() {
             is_plain
-                && locked.put_plain(new.as_cell_ref(), |old| {
-                    self.account_plain_string(key, slot, old, new.as_cell_ref())
+                && locked.put_plain_string(new.as_cell_ref(), |old| {
+                    self.index_plain_string(key, key_id, old, new.as_cell_ref())
                 })
         } else if let Some(entry) = locked.unpacked_mut() {
             is_plain && self.overwrite_in_large_key(entry, field, new)
         } else {
-            locked.edit(is_last, |editor| {
-                self.merge_packed(editor, slot, (key, field), (new, absorbed_dots))
+            locked.edit(is_last_of_key, |editor| {
+                self.merge_packed(editor, key_id, (key, field), (new, beaten_dots))
             })
         }
     }
@@ -63,20 +63,20 @@ impl Indexes {
     /// Updates the indexes for a plain string that creates a key, or that replaces an earlier string of the same
     /// origin. Returns false for any other `old` string.
     #[inline]
-    fn account_plain_string(
+    fn index_plain_string(
         &mut self,
         key: &Key,
-        slot: Slot,
+        key_id: KeyId,
         old: Option<CellRef<'_>>,
         new: CellRef<'_>,
     ) -> bool {
         match old {
             None => {
-                self.keys_live[Database::of(key).index()] += 1;
-                self.add_cell(key, &[], new, slot.location(0));
+                self.live_key_counts[Database::of(key).index()] += 1;
+                self.add_cell(key, &[], new, key_id.location(0));
             }
             Some(old) if old.precedes(new) => {
-                _ = self.account_overwrite(key, &[], [old, new], slot.location(0))
+                _ = self.index_overwrite(key, &[], [old, new], key_id.location(0))
             }
             Some(_) => return false,
         }
@@ -86,21 +86,21 @@ impl Indexes {
     /// Updates the indexes for a live value that replaces another. Returns the change of the fingerprint. The caller
     /// adds it to the key's hash sum, which is the key's part of the fingerprint.
     #[inline]
-    fn account_overwrite(
+    fn index_overwrite(
         &mut self,
         key: &Key,
         field: &[u8],
         [old, new]: [CellRef<'_>; 2],
         location: CellLocation,
     ) -> u128 {
-        let name_hash = hash_name(key, field);
+        let name_hash = hash_key_and_field(key, field);
         let change = hash_version(name_hash, new).wrapping_sub(hash_version(name_hash, old));
         self.fingerprint.add(change);
         self.bytes = self.bytes + new.value_bytes() - old.value_bytes();
         self.content_bytes = self.content_bytes + new.value_bytes() - old.value_bytes();
         self.displaced.push(old.dot());
-        self.index.remove(old.dot());
-        self.index.insert(new.dot(), location);
+        self.dot_index.remove(old.dot());
+        self.dot_index.insert(new.dot(), location);
         // The cells of deleted large keys are freed gradually. Every write frees a few, and so does this one.
         self.free_garbage(1);
         change
@@ -112,12 +112,12 @@ impl Indexes {
     fn merge_packed(
         &mut self,
         editor: &mut Editor<'_>,
-        slot: Slot,
+        key_id: KeyId,
         (key, field): (&Key, &[u8]),
-        (new, absorbed_dots): (&NewCell, &Seen),
+        (new, beaten_dots): (&NewCell, &Seen),
     ) -> bool {
         let (split_field, new_ref) = (SplitField::of(field), new.as_cell_ref());
-        editor.prepare_for(split_field.role);
+        editor.add_hash_sum_if_needed(split_field.role);
         let record = editor.record();
         let search_result = record.search(&split_field);
         // `admits` checks that the key stays small enough to be packed, and keeps a single type.
@@ -126,43 +126,45 @@ impl Indexes {
         {
             return false;
         }
-        let old = search_result.ok().map(|index| record.item(index));
+        let old = search_result.ok().map(|index| record.cell_at(index));
         // A value that replaces a value in a key without a TTL changes only the key's hash sum. Any other write needs
         // the key's earlier state, to update the key counts and the TTL index.
         let is_simple_overwrite = old.and_then(|it| it.value).and(new_ref.value).is_some()
             && record.control(Role::Deadline).is_none();
         let state_before = (!is_simple_overwrite)
-            .then(|| KeyStateBefore::capture(&View::Packed(record), slot, self));
+            .then(|| KeyStateBefore::capture(&View::Packed(record), key_id, self));
         let (mut merged_cell, mut hash_sum) = (None, record.hash_sum().unwrap_or_default());
-        match old.map(|item| (item, item.as_cell_ref())) {
-            None => self.add_cell(key, field, new_ref, slot.location(0)),
-            Some((item, old)) => {
+        match old.map(|packed| (packed, packed.as_cell_ref())) {
+            None => self.add_cell(key, field, new_ref, key_id.location(0)),
+            Some((packed, old)) => {
                 // If a writer overwrites its own plain value, the new one simply wins. In any other case, compare the
                 // two versions in full. The new one then inherits the old one's causal context.
-                if item.has_context() || old.value.is_none() || !old.precedes(new_ref) {
-                    merged_cell = self.successor(&item.unpack(None), new, field);
+                if packed.has_causal_context() || old.value.is_none() || !old.precedes(new_ref) {
+                    merged_cell =
+                        self.replacement_without_conflict(&packed.unpack(None), new, field);
                     let Some(merged_cell) = &mut merged_cell else { return false };
-                    merged_cell.add_absorbed_dots(absorbed_dots);
+                    merged_cell.add_beaten_dots(beaten_dots);
                 }
                 let are_both_live = old.value.and(new_ref.value).is_some();
                 if are_both_live {
-                    hash_sum.add(self.account_overwrite(
+                    hash_sum.add(self.index_overwrite(
                         key,
                         field,
                         [old, new_ref],
-                        slot.location(0),
+                        key_id.location(0),
                     ));
                 } else {
                     self.displace(key, field, old);
-                    self.add_cell(key, field, new_ref, slot.location(0));
+                    self.add_cell(key, field, new_ref, key_id.location(0));
                 }
             }
         }
-        let context = merged_cell.as_ref().map_or([&new.seen, absorbed_dots], Cell::context);
-        editor.put(search_result, &split_field, new_ref, context);
+        let causal_context =
+            merged_cell.as_ref().map_or([&new.seen, beaten_dots], Cell::causal_context);
+        editor.put(search_result, &split_field, new_ref, causal_context);
         match state_before {
-            Some(state_before) => self.reindex_packed_key(editor, slot, state_before),
-            None => editor.set_sum(hash_sum),
+            Some(state_before) => self.reindex_packed_key(editor, key_id, state_before),
+            None => editor.set_hash_sum(hash_sum),
         }
         true
     }
@@ -179,14 +181,17 @@ impl Indexes {
         // For these cells, `stem` is the whole field name.
         let is_older = |control: PackedCell<'_>| match Role::of(control.stem) {
             Role::Deadline => control.as_cell_ref().stamp <= new.stamp,
-            // For a count, `floor` is the stamp of its first increment. For other cells it is their own stamp.
-            _ => control.as_cell_ref().stamp <= role::floor(role, new.stamp, &new.content),
+            // For a count, `superseding_threshold` is the stamp of its first increment. For other cells it is their own stamp.
+            _ => {
+                control.as_cell_ref().stamp
+                    <= role::superseding_threshold(role, new.stamp, &new.content)
+            }
         };
         let is_newest = || {
             !self.may_conflict(new.stamp)
-                || record.items().all(|it| it.as_cell_ref().stamp <= new.stamp)
+                || record.iter_cells().all(|it| it.as_cell_ref().stamp <= new.stamp)
         };
-        self.late.is_none()
+        self.withheld_late_dots.is_none()
             && role != Role::EndMarker
             && record.controls().all(is_older)
             && (role != Role::Deadline || is_newest())
@@ -194,10 +199,15 @@ impl Indexes {
 
     /// Returns the cell to store, whose causal context includes that of `old`. Returns `None` unless `new` wins over
     /// `old` and its writer had seen `old`, so that there is no conflict to record.
-    fn successor(&self, old: &Cell, new: &NewCell, field: &[u8]) -> Option<Cell> {
+    fn replacement_without_conflict(
+        &self,
+        old: &Cell,
+        new: &NewCell,
+        field: &[u8],
+    ) -> Option<Cell> {
         let mut new = Cell::new(new.stamp, new.seq, new.content.clone(), new.seen.clone());
         let wins = old.stamp() != new.stamp() && !old.wins_over(&new, Role::of(field), field);
-        (wins && new.concurrent_loser(old, self.late_dots()).is_none()).then(|| {
+        (wins && new.conflict_with(old, self.late_dots()).is_none()).then(|| {
             new.absorb(old);
             new
         })
@@ -209,19 +219,21 @@ impl Indexes {
         // If the key also has a value of another type, a concurrent write may hide the new value. The general merge
         // records that as a conflict.
         let may_be_hidden = self.may_conflict(new.stamp) && entry.has_other_type(field);
-        let Entry { key, slot, whole, fields: Some(fields) } = entry else { return false };
+        let Entry { key, key_id, whole_key_cell, fields: Some(fields) } = entry else {
+            return false;
+        };
         let role = Role::of(field);
         // The key must have no TTL and no end marker, and must not have been deleted or replaced after `new`.
         let is_simple_overwrite = matches!(role, Role::Hash | Role::Set | Role::Sorted)
             && fields.cells.is_large()
-            && fields.live(Role::Deadline) + fields.live(Role::EndMarker) == 0
+            && fields.live_count(Role::Deadline) + fields.live_count(Role::EndMarker) == 0
             && !may_be_hidden
-            && whole.as_ref().is_none_or(|it| it.stamp() <= new.stamp);
+            && whole_key_cell.as_ref().is_none_or(|it| it.stamp() <= new.stamp);
         let Some(position) = is_simple_overwrite.then(|| fields.cells.position_of(field)).flatten()
         else {
             return false;
         };
-        let old = fields.cells.at_place(position.place()).map(|(_, old)| old);
+        let old = fields.cells.at_index(position.cell_index()).map(|(_, old)| old);
         // A cell's provenance is its origin, epoch and causal context. If `new` can reuse that of `old`, both are plain
         // values of one writer, and `new` is the later one.
         let Some(old) = old.filter(|old| old.is_live() && old.can_share_provenance_with(new))
@@ -229,11 +241,11 @@ impl Indexes {
             return false;
         };
 
-        fields.hash_sum.add(self.account_overwrite(
+        fields.hash_sum.add(self.index_overwrite(
             key,
             field,
             [old.as_cell_ref(), new.as_cell_ref()],
-            slot.location(position.place()),
+            key_id.location(position.cell_index()),
         ));
         let (next, old_bytes) = (old.next_version(new), old.as_cell_ref().value_bytes());
         fields.add_bytes(field.len() + new.as_cell_ref().value_bytes());
@@ -251,11 +263,11 @@ impl Indexes {
     /// the whole-key cell, and a key without fields is packed in another form.
     pub(super) fn collect_packed(&mut self, editor: &mut Editor<'_>, key: &Key, dot: Dot) -> bool {
         let record = editor.record();
-        let index = record.position(dot).expect("the index names only cells that are kept");
-        let old = record.item(index);
-        let is_simple = record.len() > 2 && old.name().is_element();
+        let index = record.index_of_dot(dot).expect("the index names only cells that are kept");
+        let old = record.cell_at(index);
+        let is_simple = record.len() > 2 && old.split_field().is_element();
         if is_simple {
-            self.remove_cell(key, &old.name().field(), old.as_cell_ref());
+            self.remove_cell(key, &old.split_field().field(), old.as_cell_ref());
             editor.remove(index);
         }
         is_simple

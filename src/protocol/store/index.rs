@@ -3,7 +3,7 @@
 //! that has many cells (a *large* key). In a small key the place is ignored, and is usually 0.
 //!
 //! A merge removes one dot and inserts another, usually at the end, and a delta iterates over a range of dots. To make
-//! both cheap, each origin's sequence numbers are divided into blocks of [`BLOCK`]. A block has two bits per number,
+//! both cheap, each origin's sequence numbers are divided into blocks of [`BLOCK_LEN`]. A block has two bits per number,
 //! plus 4 or 8 bytes for the location of each stored cell. Empty blocks are dropped, so the index's size depends on the
 //! stored cells and not on how often they were overwritten. A tree of single dots takes five times the memory and twice
 //! the time.
@@ -29,21 +29,21 @@ use crate::protocol::model::stamp::Dot;
 
 /// The sequence numbers per block: enough to keep the table of blocks small, and few enough that a block's bitmaps are
 /// close together in memory.
-const BLOCK: u64 = 256;
+const BLOCK_LEN: u64 = 256;
 
 /// The bits per word of a bitmap.
-const WORD: u64 = 64;
+const WORD_BITS: u64 = 64;
 
 /// Blocks with fewer locations are not compacted, because the next writes to a hot key would grow them again.
 const COMPACT_MIN: usize = if cfg!(test) { 2 } else { 8 };
 
 /// The number that the store gives a key when it first appears. It is unrelated to hash slots and log slots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub(crate) struct Slot(pub(crate) u32);
+pub(crate) struct KeyId(pub(crate) u32);
 
-impl Slot {
-    pub(super) fn location(self, place: u32) -> CellLocation {
-        CellLocation { slot: self, place }
+impl KeyId {
+    pub(super) fn location(self, cell_index: u32) -> CellLocation {
+        CellLocation { key_id: self, cell_index }
     }
 }
 
@@ -51,14 +51,14 @@ impl Slot {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct CellLocation {
     /// The slot of its key.
-    pub(crate) slot: Slot,
+    pub(crate) key_id: KeyId,
     /// The cell's position within its key, if the key is large; see `store::cells`.
-    pub(crate) place: u32,
+    pub(crate) cell_index: u32,
 }
 
 /// Maps the dots of all stored cells to their locations.
 #[derive(Debug, Default)]
-pub(crate) struct Index {
+pub(crate) struct DotIndex {
     /// The IDs of all blocks in order, for iterating over dots.
     block_ids: BTreeSet<BlockId>,
     /// The blocks. Overwriting a key looks up a random block, which in a tree would take several cache misses.
@@ -68,10 +68,10 @@ pub(crate) struct Index {
 /// The origin of a block, and its `seq / BLOCK`.
 type BlockId = (Origin, u64);
 
-/// [`BLOCK`] consecutive sequence numbers, with the locations of those whose cells are stored.
+/// [`BLOCK_LEN`] consecutive sequence numbers, with the locations of those whose cells are stored.
 #[derive(Debug, Default)]
 struct Block {
-    /// Bit `n % WORD` of word `n / WORD` is set if the cell with number `n` of the block is stored.
+    /// Bit `n % WORD_BITS` of word `n / WORD` is set if the cell with number `n` of the block is stored.
     occupied: Bits,
     /// A bitmap of the numbers at which an entry of `locations` starts. That entry gives the location of all stored
     /// numbers from there to just before the next set bit.
@@ -97,18 +97,18 @@ struct Progression {
 impl Progression {
     /// Computes the location of a sequence number from its distance to the anchor.
     fn location(self, seq: u64) -> CellLocation {
-        let (number, CellLocation { slot, place }) = self.anchor;
-        let step = ((seq % BLOCK) as u32).wrapping_sub(number);
+        let (number, CellLocation { key_id, cell_index }) = self.anchor;
+        let distance = ((seq % BLOCK_LEN) as u32).wrapping_sub(number);
         if self.is_one_key {
-            slot.location(place.wrapping_add(step))
+            key_id.location(cell_index.wrapping_add(distance))
         } else {
-            Slot(slot.0.wrapping_add(step)).location(place)
+            KeyId(key_id.0.wrapping_add(distance)).location(cell_index)
         }
     }
 }
 
 /// One bit for each number of a block.
-type Bits = [u64; (BLOCK / WORD) as usize];
+type Bits = [u64; (BLOCK_LEN / WORD_BITS) as usize];
 
 /// Iterates over the set bits of a word, as single-bit masks.
 fn set_bits(mut word: u64) -> impl Iterator<Item = u64> {
@@ -121,25 +121,25 @@ fn set_bits(mut word: u64) -> impl Iterator<Item = u64> {
 
 /// Returns the number of the first set bit at or after `from`.
 fn first_set_bit_from(bits: &Bits, from: u64) -> Option<u64> {
-    let (first, at_or_after) = ((from / WORD) as usize, !0 << (from % WORD));
+    let (first, at_or_after) = ((from / WORD_BITS) as usize, !0 << (from % WORD_BITS));
     let words = (first..).zip(&bits[first..]);
     let mut words = words.map(|(word_index, word)| {
         (word_index, if word_index == first { word & at_or_after } else { *word })
     });
     let (word_index, word) = words.find(|(_, word)| *word != 0)?;
-    Some(word_index as u64 * WORD + u64::from(word.trailing_zeros()))
+    Some(word_index as u64 * WORD_BITS + u64::from(word.trailing_zeros()))
 }
 
 impl Block {
     /// Returns the word index and the bit mask of a sequence number.
     fn bit(seq: u64) -> (usize, u64) {
-        let within = seq % BLOCK;
-        ((within / WORD) as usize, 1 << (within % WORD))
+        let within = seq % BLOCK_LEN;
+        ((within / WORD_BITS) as usize, 1 << (within % WORD_BITS))
     }
 
     /// Counts the entries of `locations` that start at or before `seq`. The last of them applies to `seq`, and
     /// `locations.last_of_first(count)` returns it.
-    fn locations_up_to(&self, seq: u64) -> usize {
+    fn entry_count_up_to(&self, seq: u64) -> usize {
         let (word, bit) = Self::bit(seq);
         let before: u32 = self.location_starts[..word].iter().map(|word| word.count_ones()).sum();
         (before + (self.location_starts[word] & (bit | (bit - 1))).count_ones()) as usize
@@ -177,7 +177,7 @@ impl Block {
 
     /// Sets the location of a number in the middle of the block's list, and preserves the locations of later numbers.
     fn insert_within(&mut self, seq: u64, location: CellLocation) {
-        let entries_up_to_seq = self.locations_up_to(seq);
+        let entries_up_to_seq = self.entry_count_up_to(seq);
         let current = self.locations.last_of_first(entries_up_to_seq);
         if current == Some(location) {
             return;
@@ -185,8 +185,8 @@ impl Block {
         // Suppose that an entry A starts at number 3 and also applies to number 6. If B simply started at number 5,
         // number 6 would get B too. So first insert a copy of A that starts at 6, and then B before that copy.
         let next_using_entry = self
-            .next(seq % BLOCK + 1)
-            .filter(|next| self.locations_up_to(*next) == entries_up_to_seq);
+            .next(seq % BLOCK_LEN + 1)
+            .filter(|next| self.entry_count_up_to(*next) == entries_up_to_seq);
         for (seq, location) in next_using_entry.zip(current).into_iter().chain([(seq, location)]) {
             let (word, bit) = Self::bit(seq);
             self.locations.insert(entries_up_to_seq, location);
@@ -197,10 +197,10 @@ impl Block {
             self.location_starts[word] |= bit;
         }
         // If the following entry has the same location, drop it. The new entry then applies to its numbers too.
-        let following_entry = self.locations_up_to(seq);
+        let following_entry = self.entry_count_up_to(seq);
         if self.locations.last_of_first(following_entry + 1) == Some(location)
             && let Some((word, bit)) =
-                first_set_bit_from(&self.location_starts, seq % BLOCK + 1).map(Self::bit)
+                first_set_bit_from(&self.location_starts, seq % BLOCK_LEN + 1).map(Self::bit)
         {
             self.locations.remove(following_entry);
             self.location_starts[word] &= !bit;
@@ -213,9 +213,9 @@ impl Block {
         let (number, first) = self.progression.anchor;
         // The first number anchors the progression, and the second decides whether the slot or the place increases.
         match self.len {
-            0 => self.progression.anchor = ((seq % BLOCK) as u32, location),
+            0 => self.progression.anchor = ((seq % BLOCK_LEN) as u32, location),
             1 if self.contains(number.into()) => {
-                self.progression.is_one_key = location.slot == first.slot
+                self.progression.is_one_key = location.key_id == first.key_id
             }
             _ => {}
         }
@@ -224,7 +224,7 @@ impl Block {
         }
 
         let numbers = (0..).zip(self.occupied).flat_map(|(word_index, word)| {
-            set_bits(word).map(move |bit| word_index * WORD + u64::from(bit.trailing_zeros()))
+            set_bits(word).map(move |bit| word_index * WORD_BITS + u64::from(bit.trailing_zeros()))
         });
         numbers.for_each(|number| {
             self.locations.insert(self.locations.len(), self.progression.location(number))
@@ -272,7 +272,7 @@ impl Block {
     }
 
     fn location(&self, seq: u64) -> Option<CellLocation> {
-        let stored = || self.locations.last_of_first(self.locations_up_to(seq));
+        let stored = || self.locations.last_of_first(self.entry_count_up_to(seq));
         self.contains(seq).then(|| stored().unwrap_or_else(|| self.progression.location(seq)))
     }
 
@@ -283,19 +283,19 @@ impl Block {
 
     /// Returns the last stored number below `before`. Both are relative to the block.
     fn previous(&self, before: u64) -> Option<u64> {
-        let last_word = (before / WORD) as usize;
-        let below = (1 << (before % WORD)) - 1;
+        let last_word = (before / WORD_BITS) as usize;
+        let below = (1 << (before % WORD_BITS)) - 1;
         let words = (0..).zip(&self.occupied).take(last_word + 1);
         let words = words.map(|(word_index, word)| {
             (word_index, if word_index == last_word { word & below } else { *word })
         });
         let (word_index, word) = words.filter(|(_, word)| *word != 0).last()?;
-        Some(word_index as u64 * WORD + u64::from(word.ilog2()))
+        Some(word_index as u64 * WORD_BITS + u64::from(word.ilog2()))
     }
 }
 
 fn block_id(dot: Dot) -> BlockId {
-    (dot.origin, dot.seq / BLOCK)
+    (dot.origin, dot.seq / BLOCK_LEN)
 }
 
 /// Hashes a block ID. Multiplying by the golden ratio spreads consecutive numbers evenly.
@@ -303,7 +303,7 @@ fn hash((origin, number): BlockId) -> u64 {
     origin.0.wrapping_add(number).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }
 
-impl Index {
+impl DotIndex {
     #[inline]
     fn block(&self, block_id: BlockId) -> Option<&Block> {
         self.blocks.find(hash(block_id), |(id, _)| *id == block_id).map(|(_, block)| block)
@@ -329,12 +329,12 @@ impl Index {
     }
 
     /// Updates the place of a dot's cell within its key, if the dot is in the index.
-    pub(crate) fn set_place(&mut self, dot: Dot, place: u32) {
+    pub(crate) fn set_cell_index(&mut self, dot: Dot, cell_index: u32) {
         let block = self.blocks.find_mut(hash(block_id(dot)), |(id, _)| *id == block_id(dot));
         if let Some((_, block)) = block
             && let Some(location) = block.location(dot.seq)
         {
-            block.insert(dot.seq, location.slot.location(place));
+            block.insert(dot.seq, location.key_id.location(cell_index));
         }
     }
 
@@ -380,22 +380,23 @@ impl Index {
 
     /// Returns the index's last sequence number of `origin` below `before`.
     pub(crate) fn previous(&self, origin: Origin, before: u64) -> Option<u64> {
-        let previous_in_block =
-            |number, before| Some(number * BLOCK + self.block((origin, number))?.previous(before)?);
-        previous_in_block(before / BLOCK, before % BLOCK).or_else(|| {
+        let previous_in_block = |number, before| {
+            Some(number * BLOCK_LEN + self.block((origin, number))?.previous(before)?)
+        };
+        previous_in_block(before / BLOCK_LEN, before % BLOCK_LEN).or_else(|| {
             let (_, earlier_block) =
-                self.block_ids.range((origin, 0)..(origin, before / BLOCK)).next_back()?;
-            previous_in_block(*earlier_block, BLOCK)
+                self.block_ids.range((origin, 0)..(origin, before / BLOCK_LEN)).next_back()?;
+            previous_in_block(*earlier_block, BLOCK_LEN)
         })
     }
 
     /// Returns the index's first sequence number of `origin` at or after `from`.
     pub(crate) fn next(&self, origin: Origin, from: u64) -> Option<u64> {
         let next_in_block =
-            |number, from| Some(number * BLOCK + self.block((origin, number))?.next(from)?);
-        next_in_block(from / BLOCK, from % BLOCK).or_else(|| {
+            |number, from| Some(number * BLOCK_LEN + self.block((origin, number))?.next(from)?);
+        next_in_block(from / BLOCK_LEN, from % BLOCK_LEN).or_else(|| {
             let (_, later_block) =
-                self.block_ids.range((origin, from / BLOCK + 1)..(origin, u64::MAX)).next()?;
+                self.block_ids.range((origin, from / BLOCK_LEN + 1)..(origin, u64::MAX)).next()?;
             next_in_block(*later_block, 0)
         })
     }
@@ -418,9 +419,11 @@ mod tests {
     #[test]
     fn a_progression_stores_no_locations() {
         // One progression over consecutive keys, and one over the cells of a single key.
-        for location in [|number| Slot(number).location(0), |number| Slot(3).location(number)] {
-            let (mut index, dot) =
-                (Index::default(), |number| Dot { origin: Origin(1), seq: u64::from(number) + 9 });
+        for location in [|number| KeyId(number).location(0), |number| KeyId(3).location(number)] {
+            let (mut index, dot) = (DotIndex::default(), |number| Dot {
+                origin: Origin(1),
+                seq: u64::from(number) + 9,
+            });
             (0..1_000u32).for_each(|number| index.insert(dot(number), location(number)));
             (0..1_000).step_by(3).for_each(|number| index.remove(dot(number)));
             assert_eq!(index.location(dot(500)), Some(location(500)));
@@ -431,10 +434,10 @@ mod tests {
     /// Eight keys have 32 consecutive dots each, which are inserted in a random order.
     #[test]
     fn the_cells_of_a_small_key_share_a_location_in_any_order() {
-        let (mut index, mut numbers) = (Index::default(), Vec::from_iter(0..256u32));
+        let (mut index, mut numbers) = (DotIndex::default(), Vec::from_iter(0..256u32));
         numbers.chunks_mut(32).for_each(|it| fastrand::Rng::with_seed(1).shuffle(it));
         for seq in numbers {
-            index.insert(Dot { origin: Origin(1), seq: seq.into() }, Slot(seq / 32).location(0));
+            index.insert(Dot { origin: Origin(1), seq: seq.into() }, KeyId(seq / 32).location(0));
         }
         assert_eq!(index.block((Origin(1), 0)).unwrap().locations.len(), 8);
     }
@@ -448,25 +451,25 @@ mod tests {
             has_small_keys in any::<bool>(),
             lookups in proptest::collection::vec(dots(), 20),
         ) {
-            let (mut index, mut model) = (Index::default(), BTreeMap::new());
-            for (dot, step, number) in steps {
+            let (mut index, mut model) = (DotIndex::default(), BTreeMap::new());
+            for (dot, distance, number) in steps {
                 // Most locations continue a progression. `number` 0 gives an irregular one, and 1 continues the other
                 // kind of progression.
                 let next = dot.seq as u32;
                 let location = match number {
-                    0 => Slot(next / 2).location(next / 3),
-                    _ if has_small_keys => Slot(next / 8).location(0),
-                    _ if is_one_key != (number == 1) => Slot(7).location(next),
-                    _ => Slot(next).location(0),
+                    0 => KeyId(next / 2).location(next / 3),
+                    _ if has_small_keys => KeyId(next / 8).location(0),
+                    _ if is_one_key != (number == 1) => KeyId(7).location(next),
+                    _ => KeyId(next).location(0),
                 };
-                match step {
+                match distance {
                     0 => {
                         index.remove(dot);
                         model.remove(&dot);
                     }
                     1 => {
-                        index.set_place(dot, number);
-                        model.entry(dot).and_modify(|location: &mut CellLocation| location.place = number);
+                        index.set_cell_index(dot, number);
+                        model.entry(dot).and_modify(|location: &mut CellLocation| location.cell_index = number);
                     }
                     _ => {
                         if model.insert(dot, location).is_some() {

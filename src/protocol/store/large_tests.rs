@@ -101,7 +101,7 @@ fn a_member_that_several_origins_added_counts_once() {
     }
     writer.store.reader().read_key(b"k", WallTime(0), |value| {
         assert_eq!((value.set_size(), value.members().count()), (200, 200));
-        assert_eq!(value.adds(&role::set_prefix(&[7])).count(), 3);
+        assert_eq!(value.add_dots(&role::set_prefix(&[7])).count(), 3);
     });
 }
 
@@ -128,7 +128,7 @@ proptest! {
                 writer.store.collect_everything();
             }
         }
-        let mut unchanged = writer.store.all().map(|(_, dot, _)| dot.seq).filter(|seq| *seq <= before);
+        let mut unchanged = writer.store.all_cells().map(|(_, dot, _)| dot.seq).filter(|seq| *seq <= before);
         prop_assert!(unchanged.all(|seq| exported.contains(&seq)));
     }
 }
@@ -159,10 +159,10 @@ fn cached_scan_slices_list_the_live_fields_after_changes() {
                 .ordered(Kind::Hash, by)
                 .unwrap();
             assert!(slice.len() < live.len() / 8);
-            let from_cursor = slice.part(slice.before_hash(Kind::Hash, cursor)..slice.len());
-            scanned.extend(from_cursor.map(|(name, _)| hash(name)));
+            let from_cursor = slice.part(slice.count_before_hash(Kind::Hash, cursor)..slice.len());
+            scanned.extend(from_cursor.map(|(name, _)| scan_hash(name)));
         }
-        let all: BTreeSet<_> = live.iter().map(|it| hash(&it.to_be_bytes())).collect();
+        let all: BTreeSet<_> = live.iter().map(|it| scan_hash(&it.to_be_bytes())).collect();
         assert!(scanned.iter().eq(all.range(cursor..)), "round {round}");
     }
 }

@@ -16,7 +16,7 @@ impl LastUse {
     /// negative while the last use lies in the future. So a key that has just got a lease gives 0, and one that was
     /// just written gives `LEASE_MILLISECONDS`. An unknown last use gives `u32::MAX`.
     #[inline]
-    pub(super) fn idle(&self, now: u32) -> u32 {
+    pub(super) fn idle_milliseconds(&self, now: u32) -> u32 {
         match self.0.load(Relaxed) {
             0 => u32::MAX,
             last => match now.wrapping_add(LEASE_MILLISECONDS).wrapping_sub(last) {
@@ -30,13 +30,13 @@ impl LastUse {
     /// Records a use at `now`, unless a later time is stored already, as during a lease.
     #[inline]
     pub(super) fn touch(&self, now: u32) {
-        if self.idle(now) > LEASE_MILLISECONDS {
+        if self.idle_milliseconds(now) > LEASE_MILLISECONDS {
             self.0.store(now, Relaxed);
         }
     }
 
     /// Records a use one lease after `now`.
-    pub(super) fn lease(&self, now: u32) {
+    pub(super) fn start_lease(&self, now: u32) {
         self.0.store(now.wrapping_add(LEASE_MILLISECONDS), Relaxed);
     }
 }

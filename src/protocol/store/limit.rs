@@ -26,11 +26,11 @@ pub(crate) struct Limit {
 /// How much of a key a read touches at most.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::protocol) enum Extent {
-    /// This many bytes of a string. `Text(0)` stands for what is cheap to read in any key: its type, size or TTL, or
+    /// This many bytes of a string. `StringBytes(0)` stands for what is cheap to read in any key: its type, size or TTL, or
     /// one field or member by name.
-    Text(usize),
+    StringBytes(usize),
     /// This many cells, found by the names of their fields or members.
-    Named(usize),
+    ByName(usize),
     /// This many cells, found by their position in a sort order. If the key has no index for that order yet, the read
     /// builds one, which visits all cells.
     Ordered(Order, usize),
@@ -64,7 +64,7 @@ impl Limit {
                 // A packed key, whose cells are in one byte string, is small. Reading it is slow only if the read asks
                 // for very many cells, by repeating them. A range in a sort order never repeats one.
                 Stored::Packed(..) => {
-                    !matches!(extent, Extent::Ordered(..)) && extent.cells() > CELLS_MAX
+                    !matches!(extent, Extent::Ordered(..)) && extent.cell_count() > CELLS_MAX
                 }
                 Stored::Unpacked(entry, _) => extent.is_slow(entry),
             };
@@ -77,15 +77,15 @@ impl Limit {
 
 impl Extent {
     /// A read of only the data that is cheap in any key.
-    pub(in crate::protocol) const HEADER: Self = Self::Text(0);
+    pub(in crate::protocol) const HEADER: Self = Self::StringBytes(0);
     /// A read of a whole string.
-    pub(in crate::protocol) const STRING: Self = Self::Text(usize::MAX);
+    pub(in crate::protocol) const STRING: Self = Self::StringBytes(usize::MAX);
 
     #[inline]
-    fn cells(self) -> usize {
+    fn cell_count(self) -> usize {
         match self {
-            Self::Text(_) => 0,
-            Self::Named(cells) | Self::Ordered(_, cells) | Self::Whole(cells) => cells,
+            Self::StringBytes(_) => 0,
+            Self::ByName(cells) | Self::Ordered(_, cells) | Self::Whole(cells) => cells,
         }
     }
 
@@ -93,26 +93,28 @@ impl Extent {
     fn is_slow(self, entry: &Entry) -> bool {
         let string_bytes = entry.view().string().map_or(0, <[u8]>::len);
         let string_bytes_read = match self {
-            Self::Text(bytes) => bytes.min(string_bytes),
+            Self::StringBytes(bytes) => bytes.min(string_bytes),
             Self::Whole(_) => string_bytes,
-            Self::Named(_) | Self::Ordered(..) => 0,
+            Self::ByName(_) | Self::Ordered(..) => 0,
         };
         let Some(fields) = entry.fields.as_deref() else { return string_bytes_read > BYTES_MAX };
         let is_key_over_limits = fields.cells.len() > CELLS_MAX || fields.bytes > BYTES_MAX;
         let visits_all_cells = || match self {
             Self::Whole(_) => true,
-            Self::Ordered(by, _) if !fields.cells.has_order(by, fields.live(Role::List)) => true,
+            Self::Ordered(by, _) if !fields.cells.has_order(by, fields.live_count(Role::List)) => {
+                true
+            }
             // If concurrent writes have left values of several types, any read must compare the stamps of all cells to
             // find out which type is visible.
             _ => {
-                let kinds = KINDS.iter().filter(|kind| fields.live(kind.role()) > 0).count();
+                let kinds = KINDS.iter().filter(|kind| fields.live_count(kind.role()) > 0).count();
                 kinds + usize::from(entry.view().string().is_some()) > 1
             }
         };
         // A range cannot have more cells than the key.
         let cells = match self {
             Self::Ordered(_, cells) => cells.min(fields.cells.len()),
-            _ => self.cells(),
+            _ => self.cell_count(),
         };
         string_bytes_read > BYTES_MAX
             || cells > CELLS_MAX

@@ -3,20 +3,20 @@
 //! A location is a key's number (its *slot*) and the cell's position within that key (its *place*). Only large keys
 //! need places, and cells of other keys usually have the place 0, so most blocks store just slots.
 
-use super::index::{CellLocation, Slot};
+use super::index::{CellLocation, KeyId};
 
 /// A list of locations, at 4 bytes each, or 8 once any of them has a place.
 #[derive(Debug, Default)]
 pub(super) struct CellLocations {
-    /// The slot of each location, followed by its place if `has_places` is set.
+    /// The slot of each location, followed by its place if `has_cell_indexes` is set.
     encoded: Vec<u32>,
-    has_places: bool,
+    has_cell_indexes: bool,
 }
 
 impl CellLocations {
     #[inline]
     pub(super) fn len(&self) -> usize {
-        self.encoded.len() >> u8::from(self.has_places)
+        self.encoded.len() >> u8::from(self.has_cell_indexes)
     }
 
     #[inline]
@@ -28,21 +28,21 @@ impl CellLocations {
     #[inline]
     pub(super) fn last_of_first(&self, count: usize) -> Option<CellLocation> {
         let offset = self.offset_of(count.checked_sub(1)?);
-        let slot = Slot(*self.encoded.get(offset)?);
-        Some(slot.location(if self.has_places { self.encoded[offset + 1] } else { 0 }))
+        let key_id = KeyId(*self.encoded.get(offset)?);
+        Some(key_id.location(if self.has_cell_indexes { self.encoded[offset + 1] } else { 0 }))
     }
 
     #[inline]
     pub(super) fn insert(&mut self, index: usize, location: CellLocation) {
-        if location.place > 0 && !self.has_places {
+        if location.cell_index > 0 && !self.has_cell_indexes {
             let mut encoded = Vec::with_capacity(2 * self.encoded.capacity());
-            encoded.extend(self.encoded.iter().flat_map(|slot| [*slot, 0]));
-            *self = Self { encoded, has_places: true };
+            encoded.extend(self.encoded.iter().flat_map(|key_id| [*key_id, 0]));
+            *self = Self { encoded, has_cell_indexes: true };
         }
         let offset = self.offset_of(index);
-        self.encoded.insert(offset, location.slot.0);
-        if self.has_places {
-            self.encoded.insert(offset + 1, location.place);
+        self.encoded.insert(offset, location.key_id.0);
+        if self.has_cell_indexes {
+            self.encoded.insert(offset + 1, location.cell_index);
         }
     }
 
@@ -54,10 +54,10 @@ impl CellLocations {
     #[inline]
     pub(super) fn copy(&mut self, from: usize, to: usize) {
         // Without places, this copies the slot twice, which avoids a branch.
-        let (from, to, place_offset) =
-            (self.offset_of(from), self.offset_of(to), usize::from(self.has_places));
-        (self.encoded[to], self.encoded[to + place_offset]) =
-            (self.encoded[from], self.encoded[from + place_offset]);
+        let (from, to, cell_index_offset) =
+            (self.offset_of(from), self.offset_of(to), usize::from(self.has_cell_indexes));
+        (self.encoded[to], self.encoded[to + cell_index_offset]) =
+            (self.encoded[from], self.encoded[from + cell_index_offset]);
     }
 
     /// Keeps the first `count` locations, and shrinks the capacity to no less than `capacity_min`.
@@ -69,6 +69,6 @@ impl CellLocations {
     /// Returns where the location with this index begins in `encoded`.
     #[inline]
     fn offset_of(&self, index: usize) -> usize {
-        index << u8::from(self.has_places)
+        index << u8::from(self.has_cell_indexes)
     }
 }

@@ -7,11 +7,11 @@
 //! - A long record has its own allocation.
 //! - Any other key is *unpacked*, as an `Entry`.
 //!
-//! `Locked` edits a record in place, and `UnpackedGuard` unpacks it for the general case. After a change, both move the
+//! `LockedKey` edits a record in place, and `UnpackedGuard` unpacks it for the general case. After a change, both move the
 //! key to the form that fits its new size.
 //!
-//! A key has two identifiers. Its `Slot` is a number that stays the same as long as the key exists. Its `Handle` is its
-//! address in the partition, and changes when the key moves. `Slots` maps the first to the second, and this module
+//! A key has two identifiers. Its `KeyId` is a number that stays the same as long as the key exists. Its `Handle` is its
+//! address in the partition, and changes when the key moves. `KeyIds` maps the first to the second, and this module
 //! keeps it up to date.
 
 use std::ops::{Deref, DerefMut};
@@ -21,12 +21,12 @@ use foldhash::fast::FixedState;
 
 use super::entry::Entry;
 use super::footprint;
-use super::index::Slot;
+use super::index::KeyId;
 use super::last_use::LastUse;
 use super::partition::{Form, Handle, Partition, Stored};
-use super::places::Places;
+use super::places::Arena;
 use super::record::{self, Editor, RawRecord, SHORT_BYTES_MAX};
-use super::slab::Head;
+use super::slab::RecordMeta;
 use super::version::CellRef;
 
 use crate::protocol::model::cell::{Key, Seen};
@@ -35,13 +35,13 @@ use crate::protocol::model::packed::Packer;
 /// Maps each slot, which is a key's number, to where the key is stored. Only the store's writer uses it, so it also
 /// holds the writer's buffers.
 #[derive(Default)]
-pub(super) struct Slots {
+pub(super) struct KeyIds {
     /// An arena that is indexed by slot. It allocates the slots, and reuses the one that was freed last.
-    locations: Places<KeyLocation>,
+    locations: Arena<KeyLocation>,
     /// Reusable buffers: `record` for a record that is being built, and `scratch` for one of its cells.
     record: Packer,
     scratch: Packer,
-    /// The estimated memory of all keys beyond their names and values: the sum of `footprint::structure`.
+    /// The estimated memory of all keys beyond their names and values: the sum of `footprint::structure_bytes`.
     structure_bytes: usize,
 }
 
@@ -54,35 +54,35 @@ struct KeyLocation {
 }
 
 /// A key, with its partition locked for writing.
-pub(super) struct Locked<'a> {
+pub(super) struct LockedKey<'a> {
     storage: KeyStorage<'a>,
-    slots: &'a mut Slots,
+    key_ids: &'a mut KeyIds,
     key: &'a [u8],
 }
 
-/// The locked partition, and what is needed to find or store the key in it. It is a separate part of `Locked`, so that
-/// it can be borrowed at the same time as `Slots`.
+/// The locked partition, and what is needed to find or store the key in it. It is a separate part of `LockedKey`, so that
+/// it can be borrowed at the same time as `KeyIds`.
 struct KeyStorage<'a> {
     partition: RefMut<'a, u8, Partition>,
     /// The key's hash, and the hasher, with which the partition rehashes other keys.
     hash: (u64, &'a FixedState),
     /// `None` for a new key.
     handle: Option<Handle>,
-    slot: Slot,
+    key_id: KeyId,
     /// The last-use time of a new key, until the key is stored.
     new_key_last_use: LastUse,
 }
 
 /// A locked key, unpacked. Dropping it stores the entry, or removes it if it has no cell.
 pub(super) struct UnpackedGuard<'a> {
-    locked: Locked<'a>,
+    locked: LockedKey<'a>,
     /// The entry, or `None` if the partition already stores it unpacked.
     unpacked: Option<Entry>,
     /// Whether another change follows at once, so that the drop need not pack the key.
     pub(super) stays_unpacked: bool,
 }
 
-impl Slots {
+impl KeyIds {
     /// Returns the estimated memory of all keys beyond their names and values.
     pub(super) fn structure_bytes(&self) -> usize {
         self.structure_bytes
@@ -95,40 +95,40 @@ impl Slots {
 
     /// The partition of a slot's entry, and its handle there.
     #[inline]
-    pub(super) fn locate(&self, slot: usize) -> Option<(u8, Handle)> {
-        let KeyLocation { partition, handle } = *self.locations.get(slot.try_into().ok()?)?;
+    pub(super) fn locate(&self, key_id: usize) -> Option<(u8, Handle)> {
+        let KeyLocation { partition, handle } = *self.locations.get(key_id.try_into().ok()?)?;
         Some((partition, handle))
     }
 }
 
-impl<'a> Locked<'a> {
+impl<'a> LockedKey<'a> {
     #[inline]
     pub(super) fn new(
         partition: RefMut<'a, u8, Partition>,
         hash: (u64, &'a FixedState),
-        slots: &'a mut Slots,
+        key_ids: &'a mut KeyIds,
         key: &'a [u8],
     ) -> Self {
         let handle = partition.find(hash.0, key);
-        let slot =
-            handle.map_or_else(|| Slot(slots.locations.next()), |it| partition.get(it).slot());
+        let key_id = handle
+            .map_or_else(|| KeyId(key_ids.locations.next_index()), |it| partition.get(it).key_id());
         Self {
             storage: KeyStorage {
                 partition,
                 hash,
                 handle,
-                slot,
+                key_id,
                 new_key_last_use: LastUse::default(),
             },
-            slots,
+            key_ids,
             key,
         }
     }
 
     /// The key's slot, or the one that it will get.
     #[inline]
-    pub(super) fn slot(&self) -> Slot {
-        self.storage.slot
+    pub(super) fn key_id(&self) -> KeyId {
+        self.storage.key_id
     }
 
     /// Returns the key in its stored form, or `None` for a new key.
@@ -143,7 +143,7 @@ impl<'a> Locked<'a> {
     }
 
     /// Returns the entry, unless it is packed. This bypasses the memory estimate, so a change must not affect
-    /// `footprint::structure`.
+    /// `footprint::structure_bytes`.
     #[inline]
     pub(super) fn unpacked_mut(&mut self) -> Option<&mut Entry> {
         self.storage.unpacked_mut()
@@ -153,14 +153,15 @@ impl<'a> Locked<'a> {
     /// gets the old string, if any, and may refuse. Returns whether the new string was stored, which it is not if it is
     /// too long to pack.
     #[inline]
-    pub(super) fn put_plain(
+    pub(super) fn put_plain_string(
         &mut self,
         new: CellRef<'_>,
         admit: impl FnOnce(Option<CellRef<'_>>) -> bool,
     ) -> bool {
-        let Self { storage, slots: Slots { locations, record, structure_bytes, .. }, key } = self;
+        let Self { storage, key_ids: KeyIds { locations, record, structure_bytes, .. }, key } =
+            self;
         // `None` for a new key, and `Some(None)` for a key that is not a plain string.
-        let old = storage.stored().map(Stored::plain);
+        let old = storage.stored().map(Stored::plain_string);
         // A causal context has two sets of dots: those that the writer had seen, and those that the cell has beaten at
         // this replica. Both are empty here.
         let empty_context = &Seen::default();
@@ -168,7 +169,7 @@ impl<'a> Locked<'a> {
             && record::pack_single(key, new, [empty_context; 2], record)
             && admit(old.flatten());
         if is_admitted {
-            *structure_bytes += old.map_or(footprint::plain(key), |_| 0);
+            *structure_bytes += old.map_or(footprint::string_structure_bytes(key), |_| 0);
             let is_last_edit = true;
             storage.store_record(locations, &record.0, is_last_edit);
         }
@@ -184,29 +185,29 @@ impl<'a> Locked<'a> {
         is_last_edit: bool,
         change: impl FnOnce(&mut Editor<'_>) -> bool,
     ) -> bool {
-        let Self { storage, slots: Slots { locations, record, scratch, structure_bytes }, key } =
+        let Self { storage, key_ids: KeyIds { locations, record, scratch, structure_bytes }, key } =
             self;
         // A long record is edited where it lies. A short or new one is edited in the buffer `record`, and stored
         // afterwards.
-        let mut editor = match storage.long_mut() {
+        let mut editor = match storage.long_record_mut() {
             Some(bytes) => Editor::open(bytes, scratch),
             None => match storage.stored() {
                 None => Editor::create(key, record, scratch),
-                // `single` returns the only cell of a record that has no fields.
-                Some(Stored::Packed(raw, _)) if raw.single().is_none() => {
+                // `single_cell` returns the only cell of a record that has no fields.
+                Some(Stored::Packed(raw, _)) if raw.single_cell().is_none() => {
                     raw.0.clone_into(&mut record.0);
                     Editor::open(&mut record.0, scratch)
                 }
                 Some(_) => return false,
             },
         };
-        let before = footprint::packed(&editor.record());
+        let before = footprint::packed_structure_bytes(&editor.record());
         if !change(&mut editor) {
             return false;
         }
-        *structure_bytes += footprint::packed(&editor.record());
+        *structure_bytes += footprint::packed_structure_bytes(&editor.record());
         *structure_bytes -= before;
-        match storage.long_mut() {
+        match storage.long_record_mut() {
             None => storage.store_record(locations, &record.0, is_last_edit),
             // Store a long record anew if it now fits a slab, or leaves a third of its allocation unused.
             Some(bytes)
@@ -223,13 +224,13 @@ impl<'a> Locked<'a> {
     /// Unpacks the key. A new key gets an empty entry.
     pub(super) fn unpack(self) -> UnpackedGuard<'a> {
         let unpacked = match self.stored() {
-            None => Some(Entry::new(Key::from(self.key), self.slot())),
-            Some(Stored::Packed(raw, head)) => Some(raw.open().unpack(head.slot)),
+            None => Some(Entry::new(Key::from(self.key), self.key_id())),
+            Some(Stored::Packed(raw, meta)) => Some(raw.open().unpack(meta.key_id)),
             Some(Stored::Unpacked(..)) => None,
         };
         // The guard adds the key's estimate again when it is dropped.
-        self.slots.structure_bytes -=
-            self.stored().map_or(0, |it| footprint::structure(&it.view()));
+        self.key_ids.structure_bytes -=
+            self.stored().map_or(0, |it| footprint::structure_bytes(&it.view()));
         UnpackedGuard { locked: self, unpacked, stays_unpacked: false }
     }
 }
@@ -247,8 +248,8 @@ impl KeyStorage<'_> {
 
     /// Returns the key's record, if it has its own allocation.
     #[inline]
-    fn long_mut(&mut self) -> Option<&mut Vec<u8>> {
-        self.partition.long_mut(self.handle?).map(|(bytes, _)| bytes)
+    fn long_record_mut(&mut self) -> Option<&mut Vec<u8>> {
+        self.partition.long_record_mut(self.handle?).map(|(bytes, _)| bytes)
     }
 
     /// Stores the key's new record. It overwrites the old one if it fits there. Otherwise a short record goes into a
@@ -256,44 +257,48 @@ impl KeyStorage<'_> {
     #[inline]
     fn store_record(
         &mut self,
-        locations: &mut Places<KeyLocation>,
+        locations: &mut Arena<KeyLocation>,
         record: &[u8],
         is_last_edit: bool,
     ) {
         if let Some(handle) = self.handle.filter(|it| self.partition.fits(*it, record)) {
             self.partition.overwrite(handle, record);
         } else if is_last_edit && record.len() <= SHORT_BYTES_MAX {
-            self.replace(locations, Some(Form::Short(record)));
+            self.replace_form(locations, Some(Form::Short(record)));
         } else {
             let mut long = Vec::with_capacity(record::capacity_for(record.len()));
             long.extend_from_slice(record);
-            self.replace(locations, Some(Form::Long(long)));
+            self.replace_form(locations, Some(Form::Long(long)));
         }
     }
 
     /// Stores the key in a new form, or removes it if `form` is `None`.
-    fn replace(&mut self, locations: &mut Places<KeyLocation>, form: Option<Form<'_>>) {
+    fn replace_form(&mut self, locations: &mut Arena<KeyLocation>, form: Option<Form<'_>>) {
         let mut last_use = std::mem::take(&mut self.new_key_last_use);
         if let Some(handle) = self.handle.take() {
             // A slab fills the hole with another key's record. That key then has this key's old handle, so update its
             // location.
-            let moved_slot;
-            (last_use, moved_slot) = self.partition.remove(self.hash, handle);
+            let moved_key_id;
+            (last_use, moved_key_id) = self.partition.remove(self.hash, handle);
             if let Some(location) =
-                moved_slot.and_then(|moved_slot| locations.get_mut(moved_slot.0))
+                moved_key_id.and_then(|moved_key_id| locations.get_mut(moved_key_id.0))
             {
                 location.handle = handle;
             }
             // Free the key's slot. It is the next to be reused, so `put` below gives the key the same slot again.
-            locations.take(self.slot.0);
+            locations.take(self.key_id.0);
         }
         if let Some(form) = form {
-            let handle = self.partition.insert(self.hash, Head { slot: self.slot, last_use }, form);
+            let handle = self.partition.insert(
+                self.hash,
+                RecordMeta { key_id: self.key_id, last_use },
+                form,
+            );
             locations.put(KeyLocation { partition: *self.partition.key(), handle });
             self.handle = Some(handle);
         } else if self.partition.len() == 0 {
             // The partition's last key was removed, so free its memory.
-            self.partition.release();
+            self.partition.free_memory();
         }
     }
 }
@@ -320,21 +325,23 @@ impl DerefMut for UnpackedGuard<'_> {
 
 impl Drop for UnpackedGuard<'_> {
     fn drop(&mut self) {
-        let Locked {
-            storage, slots: Slots { locations, record, scratch, structure_bytes }, ..
+        let LockedKey {
+            storage,
+            key_ids: KeyIds { locations, record, scratch, structure_bytes },
+            ..
         } = &mut self.locked;
         let Some(entry) = self.unpacked.as_mut().or_else(|| storage.unpacked_mut()) else { return };
-        // `whole` is the whole-key cell. Without it and without fields, the key has no cell left.
-        if entry.whole.is_none() && entry.fields.is_none() {
-            storage.replace(locations, None);
+        // `whole_key_cell` is the whole-key cell. Without it and without fields, the key has no cell left.
+        if entry.whole_key_cell.is_none() && entry.fields.is_none() {
+            storage.replace_form(locations, None);
         } else if !self.stays_unpacked && record::pack(entry, record, scratch) {
-            *structure_bytes += footprint::packed(&RawRecord(&record.0).open());
+            *structure_bytes += footprint::packed_structure_bytes(&RawRecord(&record.0).open());
             let is_last_edit = true;
             storage.store_record(locations, &record.0, is_last_edit);
         } else {
-            *structure_bytes += footprint::structure(&entry.view());
+            *structure_bytes += footprint::structure_bytes(&entry.view());
             if let Some(entry) = self.unpacked.take() {
-                storage.replace(locations, Some(Form::Unpacked(entry)));
+                storage.replace_form(locations, Some(Form::Unpacked(entry)));
             }
         }
     }

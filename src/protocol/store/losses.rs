@@ -34,14 +34,14 @@ type FieldWithCell<'a> = (&'a [u8], &'a Cell);
 #[derive(Default)]
 pub(super) struct Losses {
     /// Whether conflicts are captured.
-    pub(super) is_on: bool,
+    pub(super) is_recording: bool,
     /// The captured pairs, which are not yet checked against a read.
-    pub(super) pairs: Vec<Record>,
+    pub(super) captured_pairs: Vec<Record>,
     /// How many pairs were left out because of `PAIRS_PER_WRITE_MAX`.
-    skipped: u64,
+    skipped_count: u64,
     /// The cells that are still stored, but that reads may no longer show, because the key now also has a concurrent
     /// value of another type. Such cells are *hidden* (see the module `hidden`).
-    pub(super) hidden: Candidates,
+    pub(super) possibly_hidden: Candidates,
 }
 
 /// What [`Store::take_losses`] returns.
@@ -53,11 +53,11 @@ pub(crate) struct LossReport {
     pub(crate) records: Vec<(Record, bool)>,
     /// The number of unrecorded losers: those beyond [`PAIRS_PER_WRITE_MAX`] for one write, and hidden values beyond
     /// the limit per key.
-    pub(crate) skipped: u64,
+    pub(crate) skipped_count: u64,
     /// The key, stamp and deadline of each TTL that has lost a conflict, whether or not it got a record. The writer
     /// meant its value to expire, but the store no longer has that TTL. The caller applies it to the key's conflict
     /// records, so that they do not keep the value longer.
-    pub(crate) ttls: Vec<(Key, Stamp, WallTime)>,
+    pub(crate) lost_ttls: Vec<(Key, Stamp, WallTime)>,
 }
 
 impl Losses {
@@ -85,27 +85,27 @@ impl Losses {
         let seen = winning_cell.seen();
         let may_be_seen = seen.entries().len() >= SEEN_DOTS_MAX
             && seen.iter().all(|dot| dot.seq >= losing_cell.dot().seq);
-        if !self.is_on || may_be_seen || key.is_internal() {
+        if !self.is_recording || may_be_seen || key.is_internal() {
             return;
         }
-        // The pairs of one winner are adjacent in `pairs`. So if the pair that is `PAIRS_PER_WRITE_MAX` from the end
+        // The pairs of one winner are adjacent in `captured_pairs`. So if the pair that is `PAIRS_PER_WRITE_MAX` from the end
         // has this winner, so have all later ones, and the limit is reached.
-        let pair_at_limit = self.pairs.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
+        let pair_at_limit = self.captured_pairs.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
         if pair_at_limit.is_some_and(|pair| pair.winner.dot() == winning_cell.dot()) {
-            self.skipped += 1;
+            self.skipped_count += 1;
             return;
         }
         let [winner, loser] = [winner, loser].map(|(field, cell)| side(field, cell));
         let (key, at) = (key.clone(), WallTime(0));
-        self.pairs.push(Record { key, winner, loser, was_held: true, at, number: 0 });
+        self.captured_pairs.push(Record { key, winner, loser, was_held: true, at, number: 0 });
     }
 
     /// Fills in `was_held` and the expiry times of the pairs that one merge has added, which begin at index
-    /// `first_pair`. `merged_dot` is the dot of the cell that arrived, and `deadline` is when the key was to expire
+    /// `first_pair`. `merged_dot` is the dot of the cell that arrived, and `ttl_deadline` is when the key was to expire
     /// before the merge.
     #[inline]
     pub(super) fn end_merge(&mut self, first_pair: usize, merged_dot: Dot, deadline: Option<u64>) {
-        for pair in self.pairs.iter_mut().skip(first_pair) {
+        for pair in self.captured_pairs.iter_mut().skip(first_pair) {
             // `was_held` says that this node had stored the loser. It had, unless the loser has only just arrived.
             pair.was_held = pair.loser.dot() != merged_dot;
             // Both cells were to expire with the key. The exception is an arriving write of the whole key, such as
@@ -139,13 +139,13 @@ fn side(field: &[u8], cell: &Cell) -> Side {
 impl Store {
     /// Turns on conflict recording. The caller must [take](Self::take_losses) the records after each input.
     pub(in crate::protocol) fn enable_loss_records(&mut self) {
-        self.indexes.losses.is_on = true;
+        self.indexes.losses.is_recording = true;
     }
 
     /// Drops the pair that the last merge has captured for `loser`, because the caller has found that the two writes
     /// may not be concurrent after all.
-    pub(in crate::protocol) fn withdraw_loss(&mut self, loser: Dot) {
-        let pairs = &mut self.indexes.losses.pairs;
+    pub(in crate::protocol) fn withdraw_pair(&mut self, loser: Dot) {
+        let pairs = &mut self.indexes.losses.captured_pairs;
         let latest_pairs = pairs.len().saturating_sub(PAIRS_PER_WRITE_MAX)..;
         pairs.extract_if(latest_pairs, |it| it.loser.dot() == loser).for_each(drop);
     }
@@ -154,13 +154,13 @@ impl Store {
     /// with the dot `conflicting`. Does nothing unless they are provably concurrent.
     pub(super) fn capture_stored_pair(&mut self, key: &Key, field: &[u8], conflicting: Dot) {
         let (Some(entry), Some(location)) =
-            (self.map.get(key), self.indexes.index.location(conflicting))
+            (self.map.get(key), self.indexes.dot_index.location(conflicting))
         else {
             return;
         };
         let entry = entry.unpacked();
         let (Some(stored), Some(new)) =
-            (entry.find(conflicting, location.place), entry.cell(field))
+            (entry.find_by_dot(conflicting, location.cell_index), entry.cell(field))
         else {
             return;
         };
@@ -175,22 +175,22 @@ impl Store {
     /// Drains the captured pairs, and returns records for those in which a read at `now` lacks one write's effect.
     #[inline]
     pub(in crate::protocol) fn take_losses(&mut self, now: WallTime) -> Option<LossReport> {
-        let Losses { pairs, hidden, .. } = &self.indexes.losses;
-        (!pairs.is_empty() || !hidden.is_empty()).then(|| self.evaluate_pairs(now))
+        let Losses { captured_pairs: pairs, possibly_hidden, .. } = &self.indexes.losses;
+        (!pairs.is_empty() || !possibly_hidden.is_empty()).then(|| self.evaluate_pairs(now))
     }
 
     /// Checks the captured pairs, and then the cells that may be hidden, against reads at `now`.
     #[cold]
     fn evaluate_pairs(&mut self, now: WallTime) -> LossReport {
-        let Losses { pairs, skipped, .. } = &mut self.indexes.losses;
-        let (pairs, unevaluated) = (std::mem::take(pairs), std::mem::take(skipped));
+        let Losses { captured_pairs: pairs, skipped_count, .. } = &mut self.indexes.losses;
+        let (pairs, unchecked_count) = (std::mem::take(pairs), std::mem::take(skipped_count));
         let (mut report, mut last_hidden_winner) = (LossReport::default(), None);
         for pair in pairs {
             let stamp = pair.loser.stamp;
             // A TTL has lost unless it is still the key's current one.
             let lost_ttl =
-                pair.loser.deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
-            report.ttls.extend(lost_ttl.map(|deadline| (pair.key.clone(), stamp, deadline)));
+                pair.loser.ttl_deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
+            report.lost_ttls.extend(lost_ttl.map(|deadline| (pair.key.clone(), stamp, deadline)));
             let Some(mut record) = self.evaluate_conflict(pair, now) else { continue };
             // Say that write W has replaced many elements, and a third write hides W. Then W is lost too, and gets a
             // record of its own. Each of W's pairs yields that same record, so keep only the first.
@@ -206,13 +206,13 @@ impl Store {
         }
         // The pairs that the limit has left out were never checked. Count them as losses only if a checked pair has
         // turned out to be one.
-        report.skipped = if report.records.is_empty() { 0 } else { unevaluated };
+        report.skipped_count = if report.records.is_empty() { 0 } else { unchecked_count };
         let recorded =
             BTreeSet::from_iter(report.records.iter().map(|(record, _)| record.loser.dot()));
-        let (hidden, skipped) = self.take_hidden(&recorded);
+        let (hidden, skipped) = self.take_hidden_records(&recorded);
         let must_log = true;
         report.records.extend(hidden.into_iter().map(|record| (record, must_log)));
-        report.skipped += skipped;
+        report.skipped_count += skipped;
         report
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Keys are spread by hash over 256 *partitions*, each with its own hash table, so a table that grows rehashes only
 //! 1/256 of the keys. These have nothing to do with the shards of a partitioned cluster. A `DashMap` stores the
-//! partitions by number, and locks them. The store's one writer changes a key through a [`Locked`].
+//! partitions by number, and locks them. The store's one writer changes a key through a [`LockedKey`].
 //!
 //! `DashMap` lets new readers overtake a waiting writer, so overlapping reads could starve it. A writer that has to
 //! wait therefore locks a mutex, the *gate*, until it has the partition. `Reader::undivided` and `Reader::snapshot`
@@ -27,7 +27,7 @@ use foldhash::fast::FixedState;
 use super::changes::Changes;
 use super::entry::Entry;
 use super::flushed::is_marks_key;
-use super::locked::{Locked, Slots, UnpackedGuard};
+use super::locked::{KeyIds, LockedKey, UnpackedGuard};
 use super::partition::{Handle, Partition, Stored};
 use super::scan::Position;
 use super::view::View;
@@ -55,7 +55,7 @@ pub(super) struct Map {
 }
 
 /// An entry, with its partition locked for reading.
-pub(super) struct Guard<'a> {
+pub(super) struct ReadGuard<'a> {
     partition: Ref<'a, u8, Partition>,
     handle: Handle,
 }
@@ -97,10 +97,10 @@ impl Map {
     }
 
     #[inline]
-    pub(super) fn get(&self, key: &[u8]) -> Option<Guard<'_>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<ReadGuard<'_>> {
         let (number, hash) = self.locate(key);
         let partition = self.partitions.get(&number)?;
-        Some(Guard { handle: partition.find(hash, key)?, partition })
+        Some(ReadGuard { handle: partition.find(hash, key)?, partition })
     }
 
     /// Returns a key's partition, locked for reading, and the key's hash. Returns `None` if that would wait for the
@@ -114,9 +114,9 @@ impl Map {
     }
 
     /// The entry in a slot, if the slot has one.
-    pub(super) fn get_by_slot(&self, slots: &Slots, slot: usize) -> Option<Guard<'_>> {
-        let (partition, handle) = slots.locate(slot)?;
-        Some(Guard { partition: self.partitions.get(&partition)?, handle })
+    pub(super) fn get_by_id(&self, key_ids: &KeyIds, key_id: usize) -> Option<ReadGuard<'_>> {
+        let (partition, handle) = key_ids.locate(key_id)?;
+        Some(ReadGuard { partition: self.partitions.get(&partition)?, handle })
     }
 
     /// Locks the entry of an unpacked key, such as one with many cells, for writing. Returns `None` if the key is
@@ -165,22 +165,22 @@ impl Map {
 
     /// Locks a key, which need not exist, for writing.
     #[inline]
-    pub(super) fn lock<'a>(&'a self, slots: &'a mut Slots, key: &'a [u8]) -> Locked<'a> {
+    pub(super) fn lock<'a>(&'a self, key_ids: &'a mut KeyIds, key: &'a [u8]) -> LockedKey<'a> {
         let (number, hash) = self.locate(key);
-        Locked::new(self.lock_partition(number, key), (hash, &self.hasher), slots, key)
+        LockedKey::new(self.lock_partition(number, key), (hash, &self.hasher), key_ids, key)
     }
 
     /// Locks and unpacks a key.
     pub(super) fn lock_unpacked<'a>(
         &'a self,
-        slots: &'a mut Slots,
+        key_ids: &'a mut KeyIds,
         key: &'a [u8],
     ) -> UnpackedGuard<'a> {
-        self.lock(slots, key).unpack()
+        self.lock(key_ids, key).unpack()
     }
 }
 
-impl Guard<'_> {
+impl ReadGuard<'_> {
     /// Returns the entry in its stored form, without unpacking it.
     #[inline]
     pub(super) fn stored(&self) -> Stored<'_> {
@@ -195,7 +195,7 @@ impl Guard<'_> {
     /// Returns the unpacked entry. For a packed key this costs an allocation per cell.
     pub(super) fn unpacked(&self) -> Cow<'_, Entry> {
         match self.stored() {
-            Stored::Packed(raw, head) => Cow::Owned(raw.open().unpack(head.slot)),
+            Stored::Packed(raw, meta) => Cow::Owned(raw.open().unpack(meta.key_id)),
             Stored::Unpacked(entry, _) => Cow::Borrowed(entry),
         }
     }
@@ -217,27 +217,27 @@ mod tests {
         /// values fill several blocks of a slab, or lie around the limit for packing.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
-        fn a_key_keeps_its_slot_and_value_wherever_it_moves(
+        fn a_key_keeps_its_id_and_value_wherever_it_moves(
             steps in proptest::collection::vec((0..60usize, prop_oneof![Just(0), 1..30usize, 440..445usize, 470..520usize]), 0..300),
         ) {
             let names = (0u32..).map(u32::to_be_bytes).filter(|it| Position::of(it).partition() == 0);
-            let (names, map, mut slots): (Vec<_>, _, _) = (names.take(60).collect(), Map::new(<_>::default()), Slots::default());
+            let (names, map, mut key_ids): (Vec<_>, _, _) = (names.take(60).collect(), Map::new(<_>::default()), KeyIds::default());
             let mut model = BTreeMap::new();
             for (step, (name, length)) in steps.into_iter().enumerate() {
-                let (mut entry, value) = (map.lock_unpacked(&mut slots, &names[name]), vec![step as u8; length]);
-                prop_assert!(model.remove(&name).is_none_or(|(slot, _)| slot == entry.slot));
-                entry.whole = None;
+                let (mut entry, value) = (map.lock_unpacked(&mut key_ids, &names[name]), vec![step as u8; length]);
+                prop_assert!(model.remove(&name).is_none_or(|(key_id, _)| key_id == entry.key_id));
+                entry.whole_key_cell = None;
                 if length > 0 {
                     entry.stage(Field::whole_key(), Content::from(&value[..]), Origin(1));
-                    model.insert(name, (entry.slot, value));
+                    model.insert(name, (entry.key_id, value));
                 }
             }
             for (index, name) in names.iter().enumerate() {
-                let read = |entry: Guard<'_>| (entry.stored().slot(), entry.view().string().unwrap().to_vec());
+                let read = |entry: ReadGuard<'_>| (entry.stored().key_id(), entry.view().string().unwrap().to_vec());
                 let expected = model.get(&index);
                 prop_assert_eq!(map.get(name).map(read), expected.cloned());
-                let by_slot = expected.and_then(|(slot, _)| map.get_by_slot(&slots, slot.0 as usize));
-                prop_assert_eq!(by_slot.map(read), expected.cloned());
+                let by_id = expected.and_then(|(key_id, _)| map.get_by_id(&key_ids, key_id.0 as usize));
+                prop_assert_eq!(by_id.map(read), expected.cloned());
             }
             prop_assert_eq!(map.partition_by_number(0).map_or(0, |it| it.handles().count()), model.len());
         }

@@ -82,7 +82,7 @@ use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
-use crate::protocol::model::cell::{CellWrite, Content, Field, KeptCell, Key, Seen};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen, StoredCell};
 use crate::protocol::model::database::{DATABASE_INDEXES, DATABASES};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
@@ -95,10 +95,10 @@ use deadlines::Deadlines;
 use entry::Fields;
 use expiring::KeyStateBefore;
 use flushed::FlushMarks;
-use index::{CellLocation, Index, Slot};
-use locked::Slots;
+use index::{CellLocation, DotIndex, KeyId};
+use locked::KeyIds;
 use losses::Losses;
-use map::{Guard, Map};
+use map::{Map, ReadGuard};
 use version::{Cell, CellRef, Provenances};
 use view::{CellView, View};
 
@@ -109,7 +109,7 @@ pub(crate) use limit::Limit;
 pub(super) use loan::Loan;
 pub(crate) use losses::LossReport;
 pub(super) use ordered::Ordered;
-pub(super) use orders::{Edge, Order, hash};
+pub(super) use orders::{Order, ScoreEdge, scan_hash};
 pub use reader::{Reader, Version};
 #[cfg(test)]
 pub(crate) use removal::wins_tie_break;
@@ -118,7 +118,7 @@ pub use visible::{Kind, Text};
 
 /// How many slots without a visible key, such as those of deleted keys, one scan call may skip. That takes a fraction
 /// of a millisecond.
-const SKIPPED_SLOTS_MAX: usize = 1_000;
+const SKIPPED_KEYS_MAX: usize = 1_000;
 
 /// How many blocks of `Indexes::garbage`, each of a few dozen cells, `Store::free_garbage` frees in one call. That
 /// takes a fraction of a millisecond.
@@ -184,12 +184,12 @@ pub enum Merged {
 pub struct Store {
     map: Arc<Map>,
     reader: Reader,
-    slots: Slots,
+    key_ids: KeyIds,
     /// A cache through which the cells of one writer share their origin and epoch.
     provenances: Provenances,
     indexes: Indexes,
     /// The expired keys that all members have declared purgeable.
-    agreed: Purgeable,
+    purgeable_everywhere: Purgeable,
 }
 
 /// The indexes and totals over all cells. Every merge updates them.
@@ -198,7 +198,7 @@ struct Indexes {
     /// Protects the hash tables of large keys against hash flooding. The seed has no visible effect.
     hasher: FixedState,
     /// The location of each stored cell, by dot.
-    index: Index,
+    dot_index: DotIndex,
     /// The dots of the stored tombstones.
     tombstones: BTreeSet<Dot>,
     /// The fingerprint of all live cells, including those of expired keys.
@@ -214,35 +214,35 @@ struct Indexes {
     /// The asynchronous flushes in progress.
     flush_marks: FlushMarks,
     /// The greatest stamp of a client's cell that was merged.
-    newest: Option<Stamp>,
+    greatest_stamp: Option<Stamp>,
     /// The dots of this replica's late writes that the cluster still lacks.
     ///
     /// Conflict detection normally assumes that a writer had seen all writes of earlier epochs. Late writes are the
     /// exception: they are from an earlier epoch, but the cluster wrote on without them.
-    late: Option<VersionVector>,
-    /// The dots of this replica's late writes that gossip is now spreading in eventual mode. They move here from `late`
+    withheld_late_dots: Option<VersionVector>,
+    /// The dots of this replica's late writes that gossip is now spreading in eventual mode. They move here from `withheld_late_dots`
     /// when the replica releases them. Peers get them only gradually, so they remain an exception: a write of this
     /// epoch has seen them only if its causal context lists them.
-    released_late: Option<VersionVector>,
+    released_late_dots: Option<VersionVector>,
     /// What this replica knows about concurrency beyond the causal contexts, such as which cells it wrote itself.
     causality: LocalCausality,
     /// Copies of the conflicting cells that merges have found. They later become conflict records, which tell the
     /// operator about lost writes.
     losses: Losses,
     /// The number of keys with a value, by database.
-    keys_live: [usize; DATABASE_INDEXES],
+    live_key_counts: [usize; DATABASE_INDEXES],
     /// The estimated memory of the tombstones.
     tombstone_bytes: usize,
     /// The bytes of the live cells' fields and values.
     content_bytes: usize,
-    cells: usize,
+    cell_count: usize,
     /// The bytes of the keys, fields and values of all cells. A key counts once for each of its cells.
     bytes: usize,
     /// The dots of the cells that recent merges have replaced or covered.
     displaced: Vec<Dot>,
     /// Keys that a fold could shrink by merging the cells of several origins. A counter has one count for each origin
     /// that incremented it, and a set member has one add for each origin that added it.
-    foldable_keys: BTreeSet<Slot>,
+    foldable_keys: BTreeSet<KeyId>,
     /// The cells of large keys that were replaced or deleted. Freeing them at once would block the shard, so they are
     /// freed a little at a time.
     garbage: Vec<Cells>,
@@ -271,10 +271,10 @@ impl Store {
         Self {
             reader: Reader::new(Arc::clone(&map)),
             map,
-            slots: Slots::default(),
+            key_ids: KeyIds::default(),
             provenances: Provenances::default(),
             indexes: Indexes::new(hasher),
-            agreed: Purgeable::default(),
+            purgeable_everywhere: Purgeable::default(),
         }
     }
 
@@ -301,34 +301,35 @@ impl Store {
     /// expiry times into buckets, so `wall` is rounded down to a bucket's boundary.
     pub(super) fn clients_fingerprint_at(&self, wall: WallTime) -> Fingerprint {
         let mut clients = self.indexes.fingerprint;
-        clients.remove(self.indexes.deadlines.sum_until(deadlines::bucket_floor(wall)).0);
+        clients.remove(self.indexes.deadlines.hash_sum_until(deadlines::bucket_floor(wall)).0);
         clients.remove(self.indexes.reserved_fingerprint.0);
         clients
     }
 
     /// The greatest stamp of a client's cell that was merged.
-    pub(super) fn newest(&self) -> Option<Stamp> {
-        self.indexes.newest
+    pub(super) fn greatest_client_stamp(&self) -> Option<Stamp> {
+        self.indexes.greatest_stamp
     }
 
     /// Returns the dots of this replica's late writes that the cluster still lacks, or `None` unless the replica is
     /// withholding late writes from its peers.
-    pub(super) fn late(&self) -> Option<&VersionVector> {
-        self.indexes.late.as_ref()
+    pub(super) fn withheld_late_dots(&self) -> Option<&VersionVector> {
+        self.indexes.withheld_late_dots.as_ref()
     }
 
     pub(super) fn set_late(&mut self, late: Option<VersionVector>) {
-        (self.indexes.late, self.indexes.released_late) = (late, None);
+        (self.indexes.withheld_late_dots, self.indexes.released_late_dots) = (late, None);
     }
 
     /// Stops withholding the late writes, so that gossip spreads them.
     pub(super) fn release_late(&mut self) {
-        self.indexes.released_late = self.indexes.late.take();
+        self.indexes.released_late_dots = self.indexes.withheld_late_dots.take();
     }
 
     /// Records that the cluster now has the `merged` dots, so they are no longer late.
     pub(super) fn remove_late(&mut self, merged: &VersionVector) {
-        self.indexes.late = self.late().map(|late| late.without(merged));
+        self.indexes.withheld_late_dots =
+            self.withheld_late_dots().map(|late| late.without(merged));
     }
 
     /// The dots of the live cells of a key.
@@ -340,12 +341,12 @@ impl Store {
     /// Returns the number of clients' keys that have a value. It includes expired keys that are not purged yet, and
     /// keys that an asynchronous flush has hidden but not deleted yet (`flushed`).
     pub fn keys_live(&self) -> usize {
-        self.indexes.keys_live[..DATABASES].iter().sum()
+        self.indexes.live_key_counts[..DATABASES].iter().sum()
     }
 
     /// Returns the number of stored cells, tombstones included.
     pub fn cells(&self) -> usize {
-        self.indexes.cells
+        self.indexes.cell_count
     }
 
     /// Returns the number of stored tombstones.
@@ -371,12 +372,12 @@ impl Store {
     /// Estimates the memory that the cells and their indexes take, excluding the sort orders that reads build for large
     /// keys.
     pub fn memory_bytes(&self) -> usize {
-        self.slots.structure_bytes() + self.indexes.content_bytes + self.indexes.tombstone_bytes
+        self.key_ids.structure_bytes() + self.indexes.content_bytes + self.indexes.tombstone_bytes
     }
 
     /// Prepares a local write to a cell by `origin`. Returns the key, and the write's causal context.
-    pub(super) fn prepare(&self, key: &[u8], field: &Field, origin: Origin) -> (Key, Seen) {
-        self.reader.prepare(key, field, origin)
+    pub(super) fn prepare_write(&self, key: &[u8], field: &Field, origin: Origin) -> (Key, Seen) {
+        self.reader.prepare_write(key, field, origin)
     }
 
     /// Returns the causal context for a local write to a cell: the stored version, and the cells that it covers or is
@@ -385,7 +386,7 @@ impl Store {
     /// The context is exact for a single cell. For a whole key with fields it has only one dot per origin, so it may
     /// include an older write to a field that this replica has not seen.
     pub fn seen(&self, key: &[u8], field: &Field, origin: Origin) -> Seen {
-        self.prepare(key, field, origin).1
+        self.prepare_write(key, field, origin).1
     }
 
     /// Merges one cell of the write with `stamp`. The cell's dot is (`stamp.origin`, `seq`).
@@ -393,81 +394,90 @@ impl Store {
     /// The dots of the cells that it replaces or covers are added to `Store::displaced`.
     pub fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
         let CellWrite { key, field, content, seen } = cell;
-        let is_last = true;
-        self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last)
+        let is_last_of_key = true;
+        self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last_of_key)
     }
 
-    /// Merges one cell. `is_last` is false if another cell of the same key follows at once. The key then need not be
+    /// Merges one cell. `is_last_of_key` is false if another cell of the same key follows at once. The key then need not be
     /// packed again in between.
     pub(super) fn merge_cell(
         &mut self,
         key: &Key,
         field: &Field,
         new: NewCell,
-        is_last: bool,
+        is_last_of_key: bool,
     ) -> Merged {
-        let in_place = true;
-        self.merge_with_absorbed_dots(key, field, (new, &Seen::default()), is_last, in_place)
+        let may_merge_in_place = true;
+        self.merge_with_beaten_dots(
+            key,
+            field,
+            (new, &Seen::default()),
+            is_last_of_key,
+            may_merge_in_place,
+        )
     }
 
-    /// Merges one cell. If it wins, adds `absorbed_dots` to its causal context. Those are the versions that the cell
+    /// Merges one cell. If it wins, adds `beaten_dots` to its causal context. Those are the versions that the cell
     /// had beaten at this replica before a snapshot stored it, so they are empty unless the cell comes from a snapshot.
-    /// `in_place` allows the fast path, and only tests turn it off.
-    fn merge_with_absorbed_dots(
+    /// `may_merge_in_place` allows the fast path, and only tests turn it off.
+    fn merge_with_beaten_dots(
         &mut self,
         key: &Key,
         field: &Field,
-        (new, absorbed_dots): (NewCell, &Seen),
-        is_last: bool,
-        in_place: bool,
+        (new, beaten_dots): (NewCell, &Seen),
+        is_last_of_key: bool,
+        may_merge_in_place: bool,
     ) -> Merged {
-        let in_place = in_place && !key.is_reserved() && !self.is_flushing();
-        let Self { map, slots, indexes, reader, provenances, .. } = self;
-        let mut locked = map.lock(slots, key);
-        reader.usage.count_write(|| locked.last_use());
+        let may_merge_in_place = may_merge_in_place && !key.is_reserved() && !self.is_flushing();
+        let Self { map, key_ids, indexes, reader, provenances, .. } = self;
+        let mut locked = map.lock(key_ids, key);
+        reader.usage.record_write(|| locked.last_use());
         // The fast path, for a cell that wins, conflicts with nothing and covers no other cell.
-        if in_place
-            && indexes.merge_in_place(&mut locked, (key, field), (&new, absorbed_dots), is_last)
+        if may_merge_in_place
+            && indexes.merge_in_place(
+                &mut locked,
+                (key, field),
+                (&new, beaten_dots),
+                is_last_of_key,
+            )
         {
-            indexes.newest = indexes.newest.max(Some(new.stamp));
+            indexes.greatest_stamp = indexes.greatest_stamp.max(Some(new.stamp));
             return Merged::Won { lost: Vec::new() };
         }
 
         // The general merge. First note what the indexes and the conflict records need to know about the key before it.
-        // `losses.pairs` lists the captured conflicts, and this merge appends its own from `first_new_pair` on.
+        // `losses.captured_pairs` lists the captured conflicts, and this merge appends its own from `first_new_pair` on.
         let NewCell { stamp, seq, content, seen } = new;
         let mut guard = locked.unpack();
-        guard.stays_unpacked = !is_last;
+        guard.stays_unpacked = !is_last_of_key;
         let entry = &mut *guard;
-        let before = KeyStateBefore::capture(&entry.view(), entry.slot, indexes);
-        let (first_new_pair, old_deadline) = (indexes.losses.pairs.len(), before.deadline());
-        let records_conflicts = indexes.losses.is_on && !key.is_reserved();
+        let before = KeyStateBefore::capture(&entry.view(), entry.key_id, indexes);
+        let (first_new_pair, old_deadline) =
+            (indexes.losses.captured_pairs.len(), before.deadline());
+        let records_conflicts = indexes.losses.is_recording && !key.is_reserved();
         let is_removal = content.value().is_none() && !field.is_empty();
-        let contested_kind =
-            (records_conflicts && is_removal).then(|| entry.contested_kind(field)).flatten();
+        let kind_visible_before =
+            (records_conflicts && is_removal).then(|| entry.visible_kind_at_risk(field)).flatten();
         let mut merged =
             entry.merge(key, field, provenances.cell(stamp, seq, content, seen), indexes);
 
         // Concurrent writes can leave values of several types in a key. Clients see only one type, and each hidden
         // value needs a conflict record. So list the cells that this merge may have hidden:
-        // - A removal can make another type visible, and so hide the values of `contested_kind`, the type visible
+        // - A removal can make another type visible, and so hide the values of `kind_visible_before`, the type visible
         //   before.
         // - A new value can itself be hidden by a value of another type.
-        if let Some(visible_kind) = contested_kind {
-            indexes.losses.hidden.add_hidden_by_removal(entry, visible_kind);
+        if let Some(visible_kind) = kind_visible_before {
+            indexes.losses.possibly_hidden.add_hidden_by_removal(entry, visible_kind);
         } else if records_conflicts
             && !is_removal
             && matches!(merged, Merged::Won { .. })
             && indexes.may_conflict(stamp)
             && entry.has_other_type(field)
         {
-            indexes.losses.hidden.add_arrival(key, field, stamp);
+            indexes.losses.possibly_hidden.add_new_cell(key, field, stamp);
         }
-        if !absorbed_dots.entries().is_empty() && matches!(merged, Merged::Won { .. }) {
-            entry
-                .cell_mut(field)
-                .into_iter()
-                .for_each(|cell| cell.add_absorbed_dots(absorbed_dots));
+        if !beaten_dots.entries().is_empty() && matches!(merged, Merged::Won { .. }) {
+            entry.cell_mut(field).into_iter().for_each(|cell| cell.add_beaten_dots(beaten_dots));
         }
 
         // A cell that has replaced no concurrent version may still conflict with one that stays stored, such as a TTL.
@@ -483,8 +493,8 @@ impl Store {
         // also update the cached copy of its content.
         indexes.reindex_key(entry, before);
         if !key.is_reserved() {
-            indexes.newest = indexes.newest.max(Some(stamp));
-        } else if claim::is_claims_key(key) {
+            indexes.greatest_stamp = indexes.greatest_stamp.max(Some(stamp));
+        } else if claim::is_watermarks_key(key) {
             let cell = entry.cell(field).and_then(|cell| cell.content.value());
             indexes.set_member_watermark(field.clone(), cell);
         }
@@ -493,12 +503,14 @@ impl Store {
             self.reload_marks();
         }
 
-        // In a large key, `find_conflict` leaves the search to `find_own_conflict`, which needs to check only the cells
+        // In a large key, `find_conflict` leaves the search to `find_conflict_with_local_writes`, which needs to check only the cells
         // that this replica wrote. That call and `capture_stored_pair` look the key up again, so they can run only now
         // that it is unlocked.
         let conflicting = match search {
             ConflictSearch::Done(conflicting) => conflicting,
-            ConflictSearch::AmongOwn => self.find_own_conflict(key, field, stamp),
+            ConflictSearch::SearchLocalWrites => {
+                self.find_conflict_with_local_writes(key, field, stamp)
+            }
         };
         if let Some(conflicting) = conflicting {
             self.capture_stored_pair(key, field, conflicting.dot);
@@ -515,7 +527,7 @@ impl Store {
     /// Replays a version that lost its merge when it first arrived. Merging it again puts its dot back into the
     /// winner's causal context. The journal does not have the value of such a version, so it must not win now. It is
     /// therefore skipped if no stored cell beats it any more.
-    pub(super) fn merge_loser(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) {
+    pub(super) fn replay_loser(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) {
         if self.would_lose(stamp, seq, &cell) {
             self.merge(stamp, seq, cell);
         }
@@ -525,7 +537,7 @@ impl Store {
     pub(super) fn would_lose(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         let Some(entry) = self.map.get(&cell.key) else { return false };
         let (content, seen) = (cell.content.clone(), cell.seen.clone());
-        entry.view().competitors(&cell.field).beats(
+        entry.view().competitors(&cell.field).would_beat(
             &cell.key,
             &cell.field,
             &Cell::new(stamp, seq, content, seen),
@@ -534,7 +546,7 @@ impl Store {
 
     /// Whether the given version is outranked by a stored cell. For a cell with a field, this is the same as
     /// `would_lose`. A whole-key write is outranked if any cell of the key has a greater stamp.
-    pub(super) fn outranks(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
+    pub(super) fn is_outranked(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         if cell.field.is_whole_key() {
             self.greatest_stamp(&cell.key) > Some(stamp)
         } else {
@@ -546,12 +558,19 @@ impl Store {
         self.map.get(key)?.view().cells().map(|cell| cell.stamp()).max()
     }
 
-    /// Restores a cell that [`Store::export_cells`] has returned. `known` has its absorbed dots: the versions that it
-    /// had beaten. `is_last` is as for `merge_cell`.
-    pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
-        let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
-        let (new, in_place) = (NewCell { stamp, seq, content, seen }, true);
-        self.merge_with_absorbed_dots(&key, &field, (new, &known), is_last, in_place);
+    /// Restores a cell that [`Store::export_cells`] has returned. `beaten` has its absorbed dots: the versions that it
+    /// had beaten. `is_last_of_key` is as for `merge_cell`.
+    pub(super) fn import_cell(&mut self, stored: StoredCell, is_last_of_key: bool) {
+        let StoredCell { stamp, seq, cell: CellWrite { key, field, content, seen }, beaten } =
+            stored;
+        let (new, may_merge_in_place) = (NewCell { stamp, seq, content, seen }, true);
+        self.merge_with_beaten_dots(
+            &key,
+            &field,
+            (new, &beaten),
+            is_last_of_key,
+            may_merge_in_place,
+        );
     }
 
     /// Returns about `bytes_max` bytes of cells from `cursor` on, and the next cursor, which is `None` at the end.
@@ -561,29 +580,29 @@ impl Store {
         cursor: &Cursor,
         bytes_max: usize,
         splits_keys: bool,
-    ) -> (Vec<KeptCell>, Option<Cursor>) {
+    ) -> (Vec<StoredCell>, Option<Cursor>) {
         let from = usize::try_from(cursor.slot).unwrap_or(usize::MAX);
         let (mut cells, mut bytes) = (Vec::new(), 0);
-        for slot in from..self.slots() {
-            if slot.is_multiple_of(prefetch::GROUP) {
-                self.prefetch_slots(slot);
+        for key_id in from..self.key_id_count() {
+            if key_id.is_multiple_of(prefetch::GROUP) {
+                self.prefetch_by_id(key_id);
             }
-            let (Some(entry), slot) = (self.entry_in(slot), slot as u64) else { continue };
+            let (Some(entry), key_id) = (self.entry_by_id(key_id), key_id as u64) else { continue };
             let (view, key_start) = (entry.view(), cells.len());
-            let resumed = cursor.after.as_ref().filter(|_| slot == cursor.slot);
+            let resumed = cursor.after.as_ref().filter(|_| key_id == cursor.slot);
             let (mut after, key) = (resumed.cloned(), view.owned_key());
             // The key's remaining cells, each with the bookmark from which the next call can resume after it. The cells
             // of a packed key have no bookmarks, so such a key is never split across calls.
             let remaining = match view.fields().map(|fields| &fields.cells) {
                 None => Left(view.cells().map(|cell| (None, cell))),
                 Some(fields) => {
-                    let whole = view.whole().filter(|_| resumed.is_none());
-                    let whole =
-                        whole.map(|cell| (Some(Bookmark::AfterName(Field::whole_key())), cell));
+                    let whole_key_cell = view.whole_key_cell().filter(|_| resumed.is_none());
+                    let whole_key_cell = whole_key_cell
+                        .map(|cell| (Some(Bookmark::AfterName(Field::whole_key())), cell));
                     let fields = fields.iter_after(resumed).map(|(bookmark, field, cell)| {
                         (Some(bookmark), CellView::Unpacked(field, cell))
                     });
-                    Right(whole.into_iter().chain(fields))
+                    Right(whole_key_cell.into_iter().chain(fields))
                 }
             };
             for (bookmark, cell) in remaining {
@@ -592,14 +611,14 @@ impl Store {
                 let may_end_page =
                     if after.is_some() { splits_keys } else { cells.len() == key_start };
                 if bytes >= bytes_max && may_end_page {
-                    return (cells, Some(Cursor { slot, after }));
+                    return (cells, Some(Cursor { slot: key_id, after }));
                 }
                 after = bookmark;
                 let CellRef { stamp, seq, .. } = cell.as_cell_ref();
-                let (_, known) = cell.context();
+                let (_, beaten) = cell.causal_context();
                 let cell = cell.to_write(key.clone());
                 bytes += cell.bytes();
-                cells.push(KeptCell { stamp, seq, cell, known: known.into_owned() });
+                cells.push(StoredCell { stamp, seq, cell, beaten: beaten.into_owned() });
             }
             if !splits_keys {
                 cells[key_start..]
@@ -622,23 +641,23 @@ impl Store {
 
     /// Returns the first sequence number at or after `from` for which a cell of `origin` is stored.
     pub(super) fn next_seq(&self, origin: Origin, from: u64) -> Option<u64> {
-        self.indexes.index.next(origin, from)
+        self.indexes.dot_index.next(origin, from)
     }
 
     /// Returns the stamp of the last stored cell of `dot`'s origin, up to and including `dot`.
-    pub(super) fn latest_up_to(&self, dot: Dot) -> Option<Stamp> {
+    pub(super) fn last_stamp_up_to(&self, dot: Dot) -> Option<Stamp> {
         self.stamp(Dot {
-            seq: self.indexes.index.previous(dot.origin, dot.seq.checked_add(1)?)?,
+            seq: self.indexes.dot_index.previous(dot.origin, dot.seq.checked_add(1)?)?,
             ..dot
         })
     }
 
     /// Returns the dots of all stored cells of the write with `stamp`. `dot` must belong to that write.
-    pub(super) fn dots_of(&self, stamp: Stamp, dot: Dot) -> impl Iterator<Item = Dot> {
+    pub(super) fn dots_of_write(&self, stamp: Stamp, dot: Dot) -> impl Iterator<Item = Dot> {
         let Dot { origin, seq } = dot;
         let dot_of = move |seq| Dot { origin, seq };
         let is_same_write = move |seq: &u64| self.stamp(dot_of(*seq)) == Some(stamp);
-        let previous = move |seq: &u64| self.indexes.index.previous(origin, *seq);
+        let previous = move |seq: &u64| self.indexes.dot_index.previous(origin, *seq);
         let before = std::iter::successors(previous(&seq), previous).take_while(is_same_write);
         let next = move |seq: &u64| self.next_seq(origin, seq.checked_add(1)?);
         let after = std::iter::successors(Some(seq), next).take_while(is_same_write);
@@ -669,41 +688,41 @@ impl Store {
         dot: Dot,
         read: impl FnOnce(&View<'_>, CellView<'_>) -> T,
     ) -> Option<T> {
-        let CellLocation { slot, place } = self.indexes.index.location(dot)?;
+        let CellLocation { key_id, cell_index } = self.indexes.dot_index.location(dot)?;
         let entry =
-            self.entry_in(slot.0 as usize).expect("the index names only keys that are kept");
+            self.entry_by_id(key_id.0 as usize).expect("the index names only keys that are kept");
         let view = entry.view();
-        view.find(dot, place).map(|cell| read(&view, cell))
+        view.find_by_dot(dot, cell_index).map(|cell| read(&view, cell))
     }
 
-    /// Finds the cell of `key` with the greatest stamp among the fields that `wanted` accepts. Returns its stamp, its
+    /// Finds the cell of `key` with the greatest stamp among the fields that `is_wanted` accepts. Returns its stamp, its
     /// dot and the size of its value, which is `None` for a tombstone.
     pub(super) fn newest_cell(
         &self,
         key: &[u8],
-        wanted: impl Fn(&Field) -> bool,
+        is_wanted: impl Fn(&Field) -> bool,
     ) -> Option<(Stamp, Dot, Option<usize>)> {
         let entry = self.map.get_unless_flushed(key)?;
         let view = entry.view();
         let cell = view
             .cells()
-            .filter(|cell| wanted(&cell.field()))
+            .filter(|cell| is_wanted(&cell.field()))
             .max_by_key(|cell| (cell.stamp(), cell.dot()))?;
         Some((cell.stamp(), cell.dot(), cell.value().map(<[u8]>::len)))
     }
 
     /// Returns the number of slots that a full scan visits, free ones included.
-    pub(super) fn slots(&self) -> usize {
-        self.slots.len()
+    pub(super) fn key_id_count(&self) -> usize {
+        self.key_ids.len()
     }
 
-    fn entry_in(&self, slot: usize) -> Option<Guard<'_>> {
-        self.map.get_by_slot(&self.slots, slot)
+    fn entry_by_id(&self, key_id: usize) -> Option<ReadGuard<'_>> {
+        self.map.get_by_id(&self.key_ids, key_id)
     }
 
     /// Iterates over all keys that have a stored cell, in slot order.
     fn keys(&self) -> impl Iterator<Item = Key> {
-        (0..self.slots() as u32).filter_map(|slot| self.key_at(Slot(slot)))
+        (0..self.key_id_count() as u32).filter_map(|key_id| self.key_by_id(KeyId(key_id)))
     }
 
     /// Frees a bounded number of the cells of replaced or deleted large keys.
@@ -715,9 +734,9 @@ impl Store {
         !self.indexes.garbage.is_empty()
     }
 
-    /// Returns the key in `slot` and its type, if clients can see it at `now`.
-    pub(super) fn visible_key_in(&self, slot: usize, now: WallTime) -> Option<(Key, Kind)> {
-        self.visible_key(&self.entry_in(slot)?.view(), now)
+    /// Returns the key in `key_id` and its type, if clients can see it at `now`.
+    pub(super) fn visible_key_by_id(&self, key_id: usize, now: WallTime) -> Option<(Key, Kind)> {
+        self.visible_key(&self.entry_by_id(key_id)?.view(), now)
     }
 
     /// Returns the key of `view` and its type, if clients can see it at `now`.
@@ -726,7 +745,7 @@ impl Store {
         (!key.is_internal() && !self.indexes.flush_marks.hides(view)).then_some((key, kind))
     }
 
-    /// Calls `found` with the stored names of `count` keys that are visible at `now`, from `cursor` on. It finds fewer
+    /// Calls `on_key` with the stored names of `count` keys that are visible at `now`, from `cursor` on. It finds fewer
     /// if it has to skip many slots without a visible key.
     ///
     /// Returns the next cursor, or 0 at the end. A key that exists throughout the scan is reported exactly once. The
@@ -736,20 +755,20 @@ impl Store {
         cursor: u64,
         count: usize,
         now: WallTime,
-        mut found: impl FnMut(&Key, Kind),
+        mut on_key: impl FnMut(&Key, Kind),
     ) -> u64 {
-        let from = usize::try_from(cursor).unwrap_or(usize::MAX).min(self.slots());
-        let slot_limit =
-            from.saturating_add(count).saturating_add(SKIPPED_SLOTS_MAX).min(self.slots());
-        let (mut slot, mut keys_left) = (from, count.max(1));
-        while slot < slot_limit && keys_left > 0 {
-            if let Some((key, kind)) = self.visible_key_in(slot, now) {
-                found(&key, kind);
+        let from = usize::try_from(cursor).unwrap_or(usize::MAX).min(self.key_id_count());
+        let key_id_limit =
+            from.saturating_add(count).saturating_add(SKIPPED_KEYS_MAX).min(self.key_id_count());
+        let (mut key_id, mut keys_left) = (from, count.max(1));
+        while key_id < key_id_limit && keys_left > 0 {
+            if let Some((key, kind)) = self.visible_key_by_id(key_id, now) {
+                on_key(&key, kind);
                 keys_left -= 1;
             }
-            slot += 1;
+            key_id += 1;
         }
-        if slot == self.slots() { 0 } else { slot as u64 }
+        if key_id == self.key_id_count() { 0 } else { key_id as u64 }
     }
 }
 
@@ -757,7 +776,7 @@ impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store")
             .field("keys_live", &self.keys_live())
-            .field("cells", &self.indexes.cells)
+            .field("cells", &self.indexes.cell_count)
             .field("fingerprint", &self.indexes.fingerprint)
             .finish_non_exhaustive()
     }
@@ -778,11 +797,11 @@ impl Indexes {
             }
         } else {
             self.tombstones.insert(new.dot());
-            self.tombstone_bytes += footprint::tombstone(key, field);
+            self.tombstone_bytes += footprint::tombstone_bytes(key, field);
         }
-        self.index.insert(new.dot(), location);
-        self.cells += 1;
-        self.content_bytes += footprint::content(field, new);
+        self.dot_index.insert(new.dot(), location);
+        self.cell_count += 1;
+        self.content_bytes += footprint::content_bytes(field, new);
         self.bytes += bytes_of(key, field, new);
         // Free one block of garbage for each added cell, so that garbage cannot pile up under a steady load of writes.
         self.free_garbage(1);
@@ -805,19 +824,22 @@ impl Indexes {
         self.displaced.push(old.dot());
     }
 
-    /// Displaces all `fields` of a client's key, but not its whole-key cell `whole`. Calls `on_displaced` for each
+    /// Displaces all `fields` of a client's key, but not its whole-key cell `whole_key_cell`. Calls `on_displaced` for each
     /// displaced cell.
     fn displace_all(
         &mut self,
         key: &Key,
         fields: Fields,
-        whole: Option<&Cell>,
+        whole_key_cell: Option<&Cell>,
         mut on_displaced: impl FnMut(&mut Losses, &[u8], &Cell),
     ) {
         // Subtract `hash_sum`, the sum of the hashes of all the key's live cells, instead of hashing each cell again.
         // That sum includes the whole-key cell, which stays, so add its hash back.
         self.fingerprint.remove(fields.hash_sum.0);
-        self.fingerprint.add(whole.map_or(0, |whole| hash_cell(key, &[], whole.as_cell_ref())));
+        self.fingerprint.add(
+            whole_key_cell
+                .map_or(0, |whole_key_cell| hash_cell(key, &[], whole_key_cell.as_cell_ref())),
+        );
         let first = self.displaced.len();
         self.displaced.reserve(fields.cells.len());
         fields.cells.unordered().for_each(|(field, old)| {
@@ -825,7 +847,7 @@ impl Indexes {
             self.subtract_from_totals(key, field, old.as_cell_ref());
             self.displaced.push(old.dot());
         });
-        self.index.remove_all(&self.displaced[first..]);
+        self.dot_index.remove_all(&self.displaced[first..]);
         self.garbage.extend(Some(fields.cells).filter(Cells::is_large));
     }
 
@@ -834,10 +856,10 @@ impl Indexes {
     fn subtract_from_totals(&mut self, key: &Key, field: &[u8], old: CellRef<'_>) {
         if old.value.is_none() {
             self.tombstones.remove(&old.dot());
-            self.tombstone_bytes -= footprint::tombstone(key, field);
+            self.tombstone_bytes -= footprint::tombstone_bytes(key, field);
         }
-        self.cells -= 1;
-        self.content_bytes -= footprint::content(field, old);
+        self.cell_count -= 1;
+        self.content_bytes -= footprint::content_bytes(field, old);
         self.bytes -= bytes_of(key, field, old);
     }
 
@@ -851,7 +873,7 @@ impl Indexes {
                 self.reserved_fingerprint.remove(hash);
             }
         }
-        self.index.remove(old.dot());
+        self.dot_index.remove(old.dot());
     }
 }
 
@@ -862,12 +884,12 @@ fn bytes_of(key: &Key, field: &[u8], cell: CellRef<'_>) -> usize {
 /// Hashes a cell's key, its field, its stamp and dot, and its value, seeding each hash with the previous one. A
 /// tombstone's hash is zero.
 fn hash_cell(key: &[u8], field: &[u8], cell: CellRef<'_>) -> u128 {
-    hash_version(hash_name(key, field), cell)
+    hash_version(hash_key_and_field(key, field), cell)
 }
 
 /// Hashes a cell's key and field: the part of `hash_cell` that all its versions share.
 #[inline]
-fn hash_name(key: &[u8], field: &[u8]) -> u64 {
+fn hash_key_and_field(key: &[u8], field: &[u8]) -> u64 {
     if field.is_empty() {
         XxHash3_64::oneshot(key)
     } else {
@@ -875,7 +897,7 @@ fn hash_name(key: &[u8], field: &[u8]) -> u64 {
     }
 }
 
-/// Finishes `hash_cell` for one version, from the result of `hash_name`.
+/// Finishes `hash_cell` for one version, from the result of `hash_key_and_field`.
 fn hash_version(name: u64, CellRef { stamp, seq, value }: CellRef<'_>) -> u128 {
     let Some(value) = value else { return 0 };
     let mut numbers = [0; 32];

@@ -44,7 +44,7 @@ impl SortedNames {
     }
 
     /// Frees the last leaf, as one step of an incremental drop. Returns false if none was left.
-    pub(super) fn free_step(&mut self) -> bool {
+    pub(super) fn free_last_leaf(&mut self) -> bool {
         self.leaves.pop_back().is_some()
     }
 
@@ -91,37 +91,37 @@ impl SortedNames {
     /// The place of the cell with this name.
     pub(super) fn get(&self, name: &[u8]) -> Option<u32> {
         let Boundary { leaf, offset } = self.search(name).ok()?;
-        self.leaves.get(leaf)?.get(offset).map(|(_, place)| *place)
+        self.leaves.get(leaf)?.get(offset).map(|(_, cell_index)| *cell_index)
     }
 
     /// Adds a name that is not stored yet.
-    pub(super) fn insert(&mut self, name: Field, place: u32) {
+    pub(super) fn insert(&mut self, name: Field, cell_index: u32) {
         self.count += 1;
         let boundary = match self.compare_to_bounds(name.as_bytes()) {
             Ordering::Less => {
                 match self.leaves.front_mut().filter(|leaf| leaf.len() < LEAF_NAMES_MAX) {
-                    Some(leaf) => return leaf.push_front((name, place)),
-                    None => return self.leaves.push_front([(name, place)].into()),
+                    Some(leaf) => return leaf.push_front((name, cell_index)),
+                    None => return self.leaves.push_front([(name, cell_index)].into()),
                 }
             }
             Ordering::Greater => {
                 match self.leaves.back_mut().filter(|leaf| leaf.len() < LEAF_NAMES_MAX) {
-                    Some(leaf) => return leaf.push_back((name, place)),
-                    None => return self.leaves.push_back([(name, place)].into()),
+                    Some(leaf) => return leaf.push_back((name, cell_index)),
+                    None => return self.leaves.push_back([(name, cell_index)].into()),
                 }
             }
             Ordering::Equal => self.search(name.as_bytes()).unwrap_or_else(|boundary| boundary),
         };
         let Some(leaf) = self.leaves.get_mut(boundary.leaf) else { return };
         if leaf.len() < LEAF_NAMES_MAX {
-            return leaf.insert(boundary.offset, (name, place));
+            return leaf.insert(boundary.offset, (name, cell_index));
         }
         // Split the leaf before inserting, or it would grow and keep the extra capacity.
         let middle = leaf.len() / 2;
         let mut upper_half = leaf.split_off(middle);
         match boundary.offset.checked_sub(middle) {
-            Some(offset) => upper_half.insert(offset, (name, place)),
-            None => leaf.insert(boundary.offset, (name, place)),
+            Some(offset) => upper_half.insert(offset, (name, cell_index)),
+            None => leaf.insert(boundary.offset, (name, cell_index)),
         }
         self.leaves.insert(boundary.leaf + 1, upper_half);
     }
@@ -182,12 +182,12 @@ impl SortedNames {
         }
     }
 
-    /// Iterates over the places of the names whose indexes in the sorted order are in `span`.
-    pub(super) fn part(&self, span: std::ops::Range<usize>) -> Range<'_> {
+    /// Iterates over the places of the names whose indexes in the sorted order are in `ranks`.
+    pub(super) fn by_rank(&self, ranks: std::ops::Range<usize>) -> Range<'_> {
         Range {
             leaves: &self.leaves,
-            from: self.boundary_after(span.start),
-            to: self.boundary_after(span.end),
+            from: self.boundary_after(ranks.start),
+            to: self.boundary_after(ranks.end),
         }
     }
 
@@ -268,9 +268,9 @@ impl Iterator for Range<'_> {
     fn next(&mut self) -> Option<u32> {
         while self.from < self.to {
             let leaf = self.leaves.get(self.from.leaf)?;
-            if let Some((_, place)) = leaf.get(self.from.offset) {
+            if let Some((_, cell_index)) = leaf.get(self.from.offset) {
                 self.from.offset += 1;
-                return Some(*place);
+                return Some(*cell_index);
             }
             self.from = Boundary { leaf: self.from.leaf + 1, offset: 0 };
         }
@@ -288,7 +288,11 @@ impl DoubleEndedIterator for Range<'_> {
         while self.from < self.to {
             if let Some(offset) = self.to.offset.checked_sub(1) {
                 self.to.offset = offset;
-                return self.leaves.get(self.to.leaf)?.get(offset).map(|(_, place)| *place);
+                return self
+                    .leaves
+                    .get(self.to.leaf)?
+                    .get(offset)
+                    .map(|(_, cell_index)| *cell_index);
             }
             let leaf = self.to.leaf.checked_sub(1)?;
             self.to = Boundary { leaf, offset: self.leaves.get(leaf)?.len() };
@@ -341,7 +345,7 @@ mod tests {
             to in (0u8..3, any::<u8>()),
         ) {
             let (mut names, mut map) = (SortedNames::default(), BTreeMap::new());
-            for (place, operation) in (0..).zip(operations) {
+            for (cell_index, operation) in (0..).zip(operations) {
                 let name = match operation {
                     MapOperation::Insert(name) | MapOperation::Remove(name) => name,
                     MapOperation::Push(true) => map.keys().last().map_or(128, |last: &u8| last.saturating_add(1)),
@@ -353,8 +357,8 @@ mod tests {
                         map.remove(&name);
                     }
                     _ if !map.contains_key(&name) => {
-                        names.insert(Field::new(&[name]), place);
-                        map.insert(name, place);
+                        names.insert(Field::new(&[name]), cell_index);
+                        map.insert(name, cell_index);
                     }
                     _ => {}
                 }
@@ -371,7 +375,7 @@ mod tests {
                 after && before
             };
             let expected: Vec<u32> =
-                map.iter().filter(|(name, _)| within(name)).map(|(_, place)| *place).collect();
+                map.iter().filter(|(name, _)| within(name)).map(|(_, cell_index)| *cell_index).collect();
             let range = names.range(bound(from_kind, &[from_name]), bound(to_kind, &[to_name]));
             prop_assert_eq!(range.clone().collect::<Vec<_>>(), expected.clone());
             let mut back: Vec<_> = range.clone().rev().collect();
@@ -389,7 +393,7 @@ mod tests {
                 prop_assert_eq!(names.count_before(&[*name]), number);
                 prop_assert_eq!(names.count_before(&[*name, 0]), number + 1);
                 for end in number..=all.len() {
-                    prop_assert_eq!(names.part(number..end).collect::<Vec<_>>(), &all[number..end]);
+                    prop_assert_eq!(names.by_rank(number..end).collect::<Vec<_>>(), &all[number..end]);
                 }
             }
             // Consume the range from both ends alternately.

@@ -10,7 +10,7 @@ use either::Either::{Left, Right};
 
 use super::cells::Cells;
 use super::names::SortedNames;
-use super::orders::{Edge, Order, hash, hash_sort_prefix, score_sort_number};
+use super::orders::{Order, ScoreEdge, hash_sort_prefix, scan_hash, score_sort_number};
 use super::record::SplitField;
 use super::view::View;
 use super::visible::Kind;
@@ -31,9 +31,9 @@ pub(in crate::protocol) struct Ordered<'a>(Form<'a>);
 enum Form<'a> {
     /// A small key: the members, not yet sorted, each with its sort number. They are in the order of their fields,
     /// which breaks ties.
-    Few(Vec<(u64, Member<'a>)>),
+    Small(Vec<(u64, Member<'a>)>),
     /// A large key: its cached order `names`, of which `span` is the part that has the wanted role.
-    Many { names: &'a SortedNames, cells: &'a Cells, span: Range<usize> },
+    Large { names: &'a SortedNames, cells: &'a Cells, span: Range<usize> },
 }
 
 impl<'a> Ordered<'a> {
@@ -49,21 +49,24 @@ impl<'a> Ordered<'a> {
                 Order::Hash | Order::Slice(_) => names.count_before(&from)..names.count_before(&to),
                 Order::List | Order::Score | Order::Name => 0..names.len(),
             };
-            return Self(Form::Many { names, cells, span });
+            return Self(Form::Large { names, cells, span });
         }
-        let mut few = Vec::with_capacity(view.live(role));
-        view.named(role).for_each(|(name, value)| {
-            let sort_number =
-                if by == Order::Score { score_sort_number(role::score(value)) } else { hash(name) };
-            few.push((sort_number, (name, value)));
+        let mut members = Vec::with_capacity(view.live_count(role));
+        view.names_and_values(role).for_each(|(name, value)| {
+            let sort_number = if by == Order::Score {
+                score_sort_number(role::score(value))
+            } else {
+                scan_hash(name)
+            };
+            members.push((sort_number, (name, value)));
         });
-        Self(Form::Few(few))
+        Self(Form::Small(members))
     }
 
     pub(in crate::protocol) fn len(&self) -> usize {
         match &self.0 {
-            Form::Few(few) => few.len(),
-            Form::Many { span, .. } => span.len(),
+            Form::Small(members) => members.len(),
+            Form::Large { span, .. } => span.len(),
         }
     }
 
@@ -71,26 +74,29 @@ impl<'a> Ordered<'a> {
     /// for the role, the 8-byte sort number and possibly a name.
     fn count_before(&self, point: &[u8], prefix_bytes: usize) -> usize {
         match &self.0 {
-            Form::Few(few) => {
+            Form::Small(members) => {
                 let (sort_number, name) =
                     point[prefix_bytes..].split_first_chunk().expect("a sort key has a number");
                 let point = (u64::from_be_bytes(*sort_number), name);
-                few.iter().filter(|(sort_number, (name, _))| (*sort_number, *name) < point).count()
+                members
+                    .iter()
+                    .filter(|(sort_number, (name, _))| (*sort_number, *name) < point)
+                    .count()
             }
-            Form::Many { names, span, .. } => {
+            Form::Large { names, span, .. } => {
                 names.count_before(point).clamp(span.start, span.end) - span.start
             }
         }
     }
 
     /// Counts the members before this point in the order by score.
-    pub(in crate::protocol) fn before_score(&self, score: f64, edge: Edge<'_>) -> usize {
+    pub(in crate::protocol) fn count_before_score(&self, score: f64, edge: ScoreEdge<'_>) -> usize {
         let prefix_bytes = 0;
         self.count_before(&edge.sort_key(score), prefix_bytes)
     }
 
     /// Counts the members with a smaller hash.
-    pub(in crate::protocol) fn before_hash(&self, kind: Kind, hash: u64) -> usize {
+    pub(in crate::protocol) fn count_before_hash(&self, kind: Kind, hash: u64) -> usize {
         let prefix_bytes = 1;
         self.count_before(&hash_sort_prefix(kind.role(), hash), prefix_bytes)
     }
@@ -103,25 +109,25 @@ impl<'a> Ordered<'a> {
         let end = wanted.end.min(self.len());
         let start = wanted.start.min(end);
         match &self.0 {
-            Form::Few(few) => {
+            Form::Small(members) => {
                 // Sort plain integers, with the sort number in the high half and the member's index in the low half.
                 // The cast to `usize` leaves only the index.
                 let tagged_numbers = (0..)
-                    .zip(few)
+                    .zip(members)
                     .map(|(index, (sort_number, _))| u128::from(*sort_number) << 64 | index);
                 Left(sorted_part(tagged_numbers.collect(), start..end).into_iter().map(
                     |tagged_number| {
-                        let (_, member) = few[tagged_number as usize];
+                        let (_, member) = members[tagged_number as usize];
                         member
                     },
                 ))
             }
-            Form::Many { names, cells, span } => {
-                Right(names.part(span.start + start..span.start + end).filter_map(|place| {
-                    let (field, cell) = cells.at_place(place)?;
+            Form::Large { names, cells, span } => Right(
+                names.by_rank(span.start + start..span.start + end).filter_map(|cell_index| {
+                    let (field, cell) = cells.at_index(cell_index)?;
                     Some((SplitField::of(field).stem, cell.content.value()?))
-                }))
-            }
+                }),
+            ),
         }
     }
 

@@ -41,8 +41,8 @@ pub(in crate::protocol) enum Order {
     Name,
 }
 
-/// The orders other than slices, in the order of `Orders::whole`.
-const WHOLE_ORDERS: [Order; 4] = [Order::List, Order::Score, Order::Hash, Order::Name];
+/// The orders other than slices, in the order of `Orders::unsliced`.
+const UNSLICED_ORDERS: [Order; 4] = [Order::List, Order::Score, Order::Hash, Order::Name];
 
 /// Into how many slices the order by hash is divided.
 const SLICES: u8 = 64;
@@ -50,7 +50,7 @@ const SLICES: u8 = 64;
 /// From this many cells on, a scan uses slices, because sorting all cells would block other clients for over 20 ms.
 const SLICED_MIN: usize = if cfg!(test) { 100 } else { 65_536 };
 
-/// The width of the `hash` that orders a scan.
+/// The width of the `scan_hash` that orders a scan.
 const HASH_BITS: u32 = 53;
 
 impl Order {
@@ -88,7 +88,7 @@ struct CachedOrder {
 /// The cached orders of a large key. A clone starts empty.
 #[derive(Default)]
 pub(super) struct Orders {
-    whole: [OnceLock<CachedOrder>; WHOLE_ORDERS.len()],
+    unsliced: [OnceLock<CachedOrder>; UNSLICED_ORDERS.len()],
     slices: OnceLock<Box<[OnceLock<CachedOrder>]>>,
 }
 
@@ -116,7 +116,7 @@ impl Orders {
                     self.slices.get_or_init(|| (0..SLICES).map(|_| OnceLock::new()).collect());
                 &slices[usize::from(slice)]
             }
-            _ => &self.whole[WHOLE_ORDERS.iter().take_while(|order| **order != by).count()],
+            _ => &self.unsliced[UNSLICED_ORDERS.iter().take_while(|order| **order != by).count()],
         };
         let cached = order.get_or_init(build);
         cached.changes_since_read.store(0, Relaxed);
@@ -125,7 +125,10 @@ impl Orders {
 
     /// Whether the order `by` is cached. It is always false for a slice.
     pub(super) fn has(&self, by: Order) -> bool {
-        WHOLE_ORDERS.iter().zip(&self.whole).any(|(it, order)| *it == by && order.get().is_some())
+        UNSLICED_ORDERS
+            .iter()
+            .zip(&self.unsliced)
+            .any(|(it, order)| *it == by && order.get().is_some())
     }
 
     /// Iterates over the cached orders that may contain `field`, and counts a change in each. Drops orders that have
@@ -136,36 +139,39 @@ impl Orders {
         field: &[u8],
     ) -> impl Iterator<Item = (Order, &mut SortedNames)> {
         let slice = self.slices.get_mut().and_then(|all| {
-            let number = slice_of(hash_of_field(field)?);
+            let number = slice_of(scan_hash_of_field(field)?);
             Some((Order::Slice(number), &mut all[usize::from(number)]))
         });
-        WHOLE_ORDERS.into_iter().zip(&mut self.whole).chain(slice).filter_map(|(by, order)| {
-            let cached = order.get_mut()?;
-            let changes_since_read = cached.changes_since_read.get_mut();
-            // A slice is updated for only one in `SLICES` changes of the key, so count each of those that many times.
-            *changes_since_read += if matches!(by, Order::Slice(_)) { SLICES.into() } else { 1 };
-            if *changes_since_read
-                > cached.names.len().max(cached.cells_visited) + UNREAD_CHANGES_MAX
-            {
-                order.take();
-            }
-            Some((by, &mut order.get_mut()?.names))
-        })
+        UNSLICED_ORDERS.into_iter().zip(&mut self.unsliced).chain(slice).filter_map(
+            |(by, order)| {
+                let cached = order.get_mut()?;
+                let changes_since_read = cached.changes_since_read.get_mut();
+                // A slice is updated for only one in `SLICES` changes of the key, so count each of those that many times.
+                *changes_since_read +=
+                    if matches!(by, Order::Slice(_)) { SLICES.into() } else { 1 };
+                if *changes_since_read
+                    > cached.names.len().max(cached.cells_visited) + UNREAD_CHANGES_MAX
+                {
+                    order.take();
+                }
+                Some((by, &mut order.get_mut()?.names))
+            },
+        )
     }
 
     /// Frees part of one order, as one step of an incremental drop. Returns false if nothing was left.
-    pub(super) fn free_step(&mut self) -> bool {
-        self.whole
+    pub(super) fn free_some(&mut self) -> bool {
+        self.unsliced
             .iter_mut()
             .chain(self.slices.get_mut().into_iter().flatten())
             .filter_map(OnceLock::get_mut)
-            .any(|cached| cached.names.free_step())
+            .any(|cached| cached.names.free_last_leaf())
     }
 
-    pub(super) fn insert(&mut self, field: &[u8], cell: &Cell, place: u32) {
+    pub(super) fn insert(&mut self, field: &[u8], cell: &Cell, cell_index: u32) {
         for (by, order) in self.orders_to_update(field) {
             if let Some(sort_key) = sort_key(by, field, cell) {
-                order.insert(sort_key, place);
+                order.insert(sort_key, cell_index);
             }
         }
     }
@@ -179,7 +185,7 @@ impl Orders {
     }
 
     /// Updates the orders after `new` has replaced `old` at `field`.
-    pub(super) fn replace(&mut self, field: &[u8], old: &Cell, new: &Cell, place: u32) {
+    pub(super) fn replace(&mut self, field: &[u8], old: &Cell, new: &Cell, cell_index: u32) {
         for (by, order) in self.orders_to_update(field) {
             // Only the order by score depends on a live cell's value.
             let same_liveness = old.is_live() == new.is_live();
@@ -190,7 +196,7 @@ impl Orders {
                 order.remove(old.as_bytes());
             }
             if let Some(new) = sort_key(by, field, new) {
-                order.insert(new, place);
+                order.insert(new, cell_index);
             }
         }
     }
@@ -198,12 +204,12 @@ impl Orders {
 
 /// Builds the order `by` from these cells.
 fn build<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) -> SortedNames {
-    let entries =
-        cells.filter_map(|(place, field, cell)| Some((sort_key(by, field, cell)?, place)));
+    let entries = cells
+        .filter_map(|(cell_index, field, cell)| Some((sort_key(by, field, cell)?, cell_index)));
     let mut entries: Vec<(Field, u32)> = entries.collect();
     entries.sort_unstable_by(|one, other| one.0.as_bytes().cmp(other.0.as_bytes()));
     let mut order = SortedNames::default();
-    entries.into_iter().for_each(|(sort_key, place)| order.insert(sort_key, place));
+    entries.into_iter().for_each(|(sort_key, cell_index)| order.insert(sort_key, cell_index));
     order
 }
 
@@ -218,11 +224,11 @@ fn sort_key(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
     match (by, role) {
         (Order::List, Role::List) => Some(Field::new(field)),
         (Order::Score, Role::Sorted) => {
-            Some(Field::new(&Edge::At(role::name(field)).sort_key(role::score(value))))
+            Some(Field::new(&ScoreEdge::At(role::name(field)).sort_key(role::score(value))))
         }
         (Order::Hash | Order::Slice(_), _) => {
             let is_included = |hash: &u64| by == Order::Hash || by == Order::Slice(slice_of(*hash));
-            let hash = hash_of_field(field).filter(is_included)?;
+            let hash = scan_hash_of_field(field).filter(is_included)?;
             Some(Field::new(&[&hash_sort_prefix(role, hash)[..], role::name(field)].concat()))
         }
         _ => None,
@@ -230,19 +236,19 @@ fn sort_key(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
 }
 
 /// Returns the scan hash of a field, or `None` for a cell that no scan returns.
-fn hash_of_field(field: &[u8]) -> Option<u64> {
+fn scan_hash_of_field(field: &[u8]) -> Option<u64> {
     match Role::of(field) {
-        Role::Set => {
-            Some(hash(role::member(field).map_or_else(|| role::name(field), |(member, _)| member)))
-        }
-        Role::Hash | Role::Sorted => Some(hash(role::name(field))),
+        Role::Set => Some(scan_hash(
+            role::split_set_field(field).map_or_else(|| role::name(field), |(member, _)| member),
+        )),
+        Role::Hash | Role::Sorted => Some(scan_hash(role::name(field))),
         _ => None,
     }
 }
 
 /// Returns the hash that orders a scan. It serves as the cursor, and has 53 bits because some clients store cursors as
 /// doubles.
-pub(in crate::protocol) fn hash(name: &[u8]) -> u64 {
+pub(in crate::protocol) fn scan_hash(name: &[u8]) -> u64 {
     XxHash3_64::oneshot(name) >> (64 - HASH_BITS)
 }
 
@@ -267,7 +273,7 @@ pub(super) fn score_sort_number(score: f64) -> u64 {
 
 /// A point among the members that have one score.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::protocol) enum Edge<'a> {
+pub(in crate::protocol) enum ScoreEdge<'a> {
     /// Before all of them.
     First,
     /// Just before the member with this name.
@@ -278,7 +284,7 @@ pub(in crate::protocol) enum Edge<'a> {
     Last,
 }
 
-impl Edge<'_> {
+impl ScoreEdge<'_> {
     /// Returns the sort key of this point in the order by score.
     pub(super) fn sort_key(self, score: f64) -> Vec<u8> {
         let bits = score_sort_number(score);

@@ -54,9 +54,11 @@ fn read_results(visible: VisibleKey<'_>, field: &Field) -> impl PartialEq + fmt:
     let read_in_order = |(kind, by): (Kind, Order)| {
         let members = visible.ordered(kind, by)?;
         let counts_before = match by {
-            Order::Score => [Edge::First, Edge::At(b"b"), Edge::After(b"b"), Edge::Last]
-                .map(|edge| members.before_score(1.0, edge)),
-            _ => [0, 1, 2, 3].map(|index| members.before_hash(kind, hash(NAMES[index]))),
+            Order::Score => {
+                [ScoreEdge::First, ScoreEdge::At(b"b"), ScoreEdge::After(b"b"), ScoreEdge::Last]
+                    .map(|edge| members.count_before_score(1.0, edge))
+            }
+            _ => [0, 1, 2, 3].map(|index| members.count_before_hash(kind, scan_hash(NAMES[index]))),
         };
         let parts =
             [0..9, 1..3, 2..2].map(|range| Vec::from_iter(members.part(range).map(to_owned)));
@@ -68,28 +70,31 @@ fn read_results(visible: VisibleKey<'_>, field: &Field) -> impl PartialEq + fmt:
     let mut cells =
         Vec::from_iter(visible.cells().map(|(field, value, stamp)| (field, value.to_vec(), stamp)));
     cells.sort();
-    let list =
-        [visible.elements().nth(1), visible.elements().nth_back(1), visible.elements().next_back()];
+    let list = [
+        visible.list_elements().nth(1),
+        visible.list_elements().nth_back(1),
+        visible.list_elements().next_back(),
+    ];
     // The results are nested because tuples of more than 12 items cannot be compared.
     (
         (
             visible.kind(),
             visible.deadline(),
             visible.end_marker_time(),
-            visible.version(),
-            visible.bytes_max(),
+            visible.watch_hash(),
+            visible.portable_memory_usage(),
         ),
         (
             visible.text().map(Vec::from),
-            visible.count(Origin(1)),
+            visible.count_of_origin(Origin(1)),
             visible.dot(field),
             visible.set_size(),
         ),
-        KINDS.map(|kind| (visible.count_of(kind), visible.has_other_than(kind))),
-        NAMES.map(|name| Vec::from_iter(visible.adds(&role::set_prefix(name)))),
+        KINDS.map(|kind| (visible.live_count(kind), visible.has_other_type_than(kind))),
+        NAMES.map(|name| Vec::from_iter(visible.add_dots(&role::set_prefix(name)))),
         Vec::from_iter(visible.stream_range(b"xab", b"xb").rev().map(to_owned)),
         list.map(|element| element.map(|(position, value)| (position, value.to_vec()))),
-        (ordered, cells, visible.copied(Origin(9))),
+        (ordered, cells, visible.cells_for_copy(Origin(9))),
     )
 }
 
@@ -104,9 +109,13 @@ fn observable_state(
     let (exported, _) = store.export_cells(&Cursor::default(), usize::MAX, splits_keys);
     (
         exported,
-        BTreeMap::from_iter(store.dots_at(key).into_iter().map(by_dot)),
+        BTreeMap::from_iter(store.dots_of_key(key).into_iter().map(by_dot)),
         BTreeSet::from_iter(store.displaced().iter().copied()),
-        (store.fingerprint(), store.clients_fingerprint_at(WallTime(1 << 63)), store.newest()),
+        (
+            store.fingerprint(),
+            store.clients_fingerprint_at(WallTime(1 << 63)),
+            store.greatest_client_stamp(),
+        ),
         (
             store.cells(),
             store.bytes(),
@@ -165,7 +174,7 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             };
             // Before the merge, both stores must agree on a staged copy of the write, and on what would beat it.
             let [one, other] = [&packed, &unpacked].map(|store| {
-                let mut draft = store.reader().copy(&key);
+                let mut draft = store.reader().draft_of(&key);
                 draft.stage(field.clone(), content.clone(), origin);
                 let staged = draft.read_key(WallTime(1), |visible| read_results(visible, &field));
                 (
@@ -185,10 +194,10 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             // A key stays unpacked as long as no cell is the last of its write.
             let (is_last, in_place) = (rng.u8(..4) > 0, true);
             let packed_result =
-                packed.merge_with_absorbed_dots(&key, &field, new(), is_last, in_place);
+                packed.merge_with_beaten_dots(&key, &field, new(), is_last, in_place);
             let (is_last, in_place) = (false, false);
             let unpacked_result =
-                unpacked.merge_with_absorbed_dots(&key, &field, new(), is_last, in_place);
+                unpacked.merge_with_beaten_dots(&key, &field, new(), is_last, in_place);
             assert_eq!(
                 with_sorted_losers(packed_result),
                 with_sorted_losers(unpacked_result),
@@ -203,11 +212,11 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             packed_steps += usize::from(matches!(entry.stored(), Stored::Packed(..)));
             assert_eq!(
                 packed.memory_bytes(),
-                footprint::key(&entry.view()) + packed.tombstone_bytes()
+                footprint::key_bytes(&entry.view()) + packed.tombstone_bytes()
             );
             drop(entry);
             if let Some(dot) = packed.indexes.tombstones.first().copied().filter(|_| rng.bool()) {
-                assert_eq!(packed.collect(dot), unpacked.collect(dot));
+                assert_eq!(packed.collect_tombstone(dot), unpacked.collect_tombstone(dot));
             }
         }
     }

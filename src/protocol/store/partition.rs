@@ -4,7 +4,7 @@
 //! records of one size, and a long one has its own allocation. Other keys are stored unpacked. A hash table maps each
 //! key to a `Handle`, which says where its entry is.
 //!
-//! Each record is stored with a `Head`: the key's slot, which is its number in the store, and the time of its last use.
+//! Each record is stored with a `RecordMeta`: the key's slot, which is its number in the store, and the time of its last use.
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU32;
@@ -13,11 +13,11 @@ use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
 use super::entry::Entry;
-use super::index::Slot;
+use super::index::KeyId;
 use super::last_use::LastUse;
-use super::places::Places;
+use super::places::Arena;
 use super::record::RawRecord;
-use super::slab::{Head, Slab};
+use super::slab::{RecordMeta, Slab};
 use super::version::CellRef;
 use super::view::View;
 
@@ -26,10 +26,10 @@ const SIZE_STEP: usize = 8;
 
 /// The number of low bits of a handle that select the slab. There is at most one slab per record size.
 const SLAB_BITS: u32 = 7;
-// The two highest slab numbers name no slab. `UNPACKED` marks an unpacked entry, and `LONG` a record with its own
-// allocation. `UNPACKED` has all slab bits set, so it also serves as their mask.
-const UNPACKED: u32 = (1 << SLAB_BITS) - 1;
-const LONG: u32 = UNPACKED - 1;
+// The two highest slab numbers name no slab. `UNPACKED_TAG` marks an unpacked entry, and `LONG_TAG` a record with its own
+// allocation. `UNPACKED_TAG` has all slab bits set, so it also serves as their mask.
+const UNPACKED_TAG: u32 = (1 << SLAB_BITS) - 1;
+const LONG_TAG: u32 = UNPACKED_TAG - 1;
 
 /// The address of an entry within its partition. The low bits are its slab number. The high bits are its index plus
 /// one, so that a handle is never zero. A handle is valid until any entry of the partition changes.
@@ -39,7 +39,7 @@ pub(super) struct Handle(NonZeroU32);
 /// A reference to an entry in its stored form.
 #[derive(Clone, Copy)]
 pub(super) enum Stored<'a> {
-    Packed(RawRecord<'a>, &'a Head),
+    Packed(RawRecord<'a>, &'a RecordMeta),
     Unpacked(&'a Entry, &'a LastUse),
 }
 
@@ -59,12 +59,12 @@ pub(super) struct Partition {
     pub(super) changed_at: u64,
 }
 
-/// The entries of a partition, in their three forms. `Places` is an arena whose indexes are stable.
+/// The entries of a partition, in their three forms. `Arena` is an arena whose indexes are stable.
 #[derive(Default)]
 struct Entries {
     slabs: Vec<Slab>,
-    long: Places<(Vec<u8>, Head)>,
-    unpacked: Places<(Entry, LastUse)>,
+    long: Arena<(Vec<u8>, RecordMeta)>,
+    unpacked: Arena<(Entry, LastUse)>,
 }
 
 impl Handle {
@@ -76,13 +76,13 @@ impl Handle {
     /// Returns the slab number, or `None` for an entry that is in no slab.
     #[inline]
     fn slab(self) -> Option<usize> {
-        Some(self.0.get() & UNPACKED).filter(|slab| *slab < LONG).map(|slab| slab as usize)
+        Some(self.0.get() & UNPACKED_TAG).filter(|slab| *slab < LONG_TAG).map(|slab| slab as usize)
     }
 
-    /// Returns the entry's index if the handle is of this `kind`, which is [`LONG`] or [`UNPACKED`].
+    /// Returns the entry's index if the handle is of this `tag`, which is [`LONG_TAG`] or [`UNPACKED_TAG`].
     #[inline]
-    fn index_if(self, kind: u32) -> Option<u32> {
-        (self.0.get() & UNPACKED == kind).then(|| self.index())
+    fn index_if(self, tag: u32) -> Option<u32> {
+        (self.0.get() & UNPACKED_TAG == tag).then(|| self.index())
     }
 
     #[inline]
@@ -103,21 +103,21 @@ impl<'a> Stored<'a> {
     #[inline]
     pub(super) fn last_use(self) -> &'a LastUse {
         match self {
-            Self::Packed(_, Head { last_use, .. }) | Self::Unpacked(_, last_use) => last_use,
+            Self::Packed(_, RecordMeta { last_use, .. }) | Self::Unpacked(_, last_use) => last_use,
         }
     }
 
     /// Returns the key's only cell, if it is a packed string with an empty causal context.
     #[inline]
-    pub(super) fn plain(self) -> Option<CellRef<'a>> {
-        if let Self::Packed(record, _) = self { record.plain() } else { None }
+    pub(super) fn plain_string(self) -> Option<CellRef<'a>> {
+        if let Self::Packed(record, _) = self { record.plain_string() } else { None }
     }
 
     #[inline]
-    pub(super) fn slot(self) -> Slot {
+    pub(super) fn key_id(self) -> KeyId {
         match self {
-            Self::Packed(_, head) => head.slot,
-            Self::Unpacked(entry, _) => entry.slot,
+            Self::Packed(_, meta) => meta.key_id,
+            Self::Unpacked(entry, _) => entry.key_id,
         }
     }
 
@@ -135,10 +135,10 @@ impl Entries {
     fn get(&self, handle: Handle) -> Stored<'_> {
         let index = handle.index();
         match handle.slab().map(|slab| &self.slabs[slab]) {
-            Some(slab) => Stored::Packed(RawRecord(slab.bytes(index)), slab.head(index)),
-            None if handle.index_if(LONG).is_some() => {
-                let (record, head) = self.long.get(index).expect("a handle names an entry");
-                Stored::Packed(RawRecord(record), head)
+            Some(slab) => Stored::Packed(RawRecord(slab.bytes(index)), slab.meta(index)),
+            None if handle.index_if(LONG_TAG).is_some() => {
+                let (record, meta) = self.long.get(index).expect("a handle names an entry");
+                Stored::Packed(RawRecord(record), meta)
             }
             None => {
                 let (entry, last_use) = self.unpacked.get(index).expect("a handle names an entry");
@@ -151,20 +151,21 @@ impl Entries {
         let packed = (0..)
             .zip(&self.slabs)
             .flat_map(|(number, slab)| (0..slab.len()).map(move |index| (number, index)));
-        let unpacked = self.unpacked.iter().map(|(place, _)| (UNPACKED, place));
-        let long = self.long.iter().map(|(place, _)| (LONG, place));
+        let unpacked = self.unpacked.iter().map(|(arena_index, _)| (UNPACKED_TAG, arena_index));
+        let long = self.long.iter().map(|(arena_index, _)| (LONG_TAG, arena_index));
         packed.chain(long).chain(unpacked).map(|(slab, index)| Handle::new(slab, index))
     }
 
     /// Appends a short record to the slab of its size, which is created if needed.
-    fn put_record(&mut self, head: Head, record: &[u8]) -> Handle {
+    fn put_record(&mut self, meta: RecordMeta, record: &[u8]) -> Handle {
         let size = record.len().next_multiple_of(SIZE_STEP) as u32;
-        let slab = self.slabs.iter().position(|slab| slab.size == size).unwrap_or_else(|| {
-            self.slabs.reserve_exact(1);
-            self.slabs.push(Slab::new(size));
-            self.slabs.len() - 1
-        });
-        self.slabs[slab].push(head, record);
+        let slab =
+            self.slabs.iter().position(|slab| slab.record_bytes == size).unwrap_or_else(|| {
+                self.slabs.reserve_exact(1);
+                self.slabs.push(Slab::new(size));
+                self.slabs.len() - 1
+            });
+        self.slabs[slab].push(meta, record);
         Handle::new(slab as u32, self.slabs[slab].len() - 1)
     }
 }
@@ -175,7 +176,7 @@ impl Partition {
     }
 
     /// Frees the memory of an empty partition.
-    pub(super) fn release(&mut self) {
+    pub(super) fn free_memory(&mut self) {
         *self = Self { changed_at: self.changed_at, ..Self::default() };
     }
 
@@ -192,18 +193,18 @@ impl Partition {
     /// The entry, unless it is packed.
     #[inline]
     pub(super) fn unpacked_mut(&mut self, handle: Handle) -> Option<&mut Entry> {
-        self.entries.unpacked.get_mut(handle.index_if(UNPACKED)?).map(|(entry, _)| entry)
+        self.entries.unpacked.get_mut(handle.index_if(UNPACKED_TAG)?).map(|(entry, _)| entry)
     }
 
     /// The record, if it has its own allocation.
     #[inline]
-    pub(super) fn long_mut(&mut self, handle: Handle) -> Option<&mut (Vec<u8>, Head)> {
-        self.entries.long.get_mut(handle.index_if(LONG)?)
+    pub(super) fn long_record_mut(&mut self, handle: Handle) -> Option<&mut (Vec<u8>, RecordMeta)> {
+        self.entries.long.get_mut(handle.index_if(LONG_TAG)?)
     }
 
     /// Returns the probable handle of a key with this hash, without comparing keys. It is for prefetching.
     #[inline]
-    pub(super) fn guess(&self, hash: u64) -> Option<Handle> {
+    pub(super) fn guess_handle(&self, hash: u64) -> Option<Handle> {
         self.by_key.find(hash, |_| true).copied()
     }
 
@@ -219,7 +220,9 @@ impl Partition {
         // variable-length encoding, so it may grow and shrink slightly with each write, and would otherwise move back
         // and forth between two slabs.
         let sizes = record.len()..record.len() + 2 * SIZE_STEP;
-        handle.slab().is_some_and(|slab| sizes.contains(&(self.entries.slabs[slab].size as usize)))
+        handle
+            .slab()
+            .is_some_and(|slab| sizes.contains(&(self.entries.slabs[slab].record_bytes as usize)))
     }
 
     /// Replaces a record by one that fits.
@@ -235,15 +238,15 @@ impl Partition {
     pub(super) fn insert(
         &mut self,
         hash: (u64, &FixedState),
-        head: Head,
+        meta: RecordMeta,
         form: Form<'_>,
     ) -> Handle {
         let entries = &mut self.entries;
         let handle = match form {
-            Form::Short(record) => entries.put_record(head, record),
-            Form::Long(record) => Handle::new(LONG, entries.long.put((record, head))),
+            Form::Short(record) => entries.put_record(meta, record),
+            Form::Long(record) => Handle::new(LONG_TAG, entries.long.put((record, meta))),
             Form::Unpacked(entry) => {
-                Handle::new(UNPACKED, entries.unpacked.put((entry, head.last_use)))
+                Handle::new(UNPACKED_TAG, entries.unpacked.put((entry, meta.last_use)))
             }
         };
         self.index_handle(hash, handle)
@@ -272,28 +275,28 @@ impl Partition {
         &mut self,
         (hash, hasher): (u64, &FixedState),
         handle: Handle,
-    ) -> (LastUse, Option<Slot>) {
+    ) -> (LastUse, Option<KeyId>) {
         if let Ok(entry) = self.by_key.find_entry(hash, |it| *it == handle) {
             entry.remove();
         }
         let Some(number) = handle.slab() else {
-            let last_use = match handle.index_if(LONG) {
-                Some(index) => self.entries.long.take(index).map(|(_, head)| head.last_use),
+            let last_use = match handle.index_if(LONG_TAG) {
+                Some(index) => self.entries.long.take(index).map(|(_, meta)| meta.last_use),
                 None => self.entries.unpacked.take(handle.index()).map(|(_, last_use)| last_use),
             };
             return (last_use.expect("a handle names an entry"), None);
         };
         let slab = &mut self.entries.slabs[number];
-        let Head { last_use, .. } = slab.swap_remove(handle.index());
+        let RecordMeta { last_use, .. } = slab.swap_remove(handle.index());
         let last_handle = Handle::new(number as u32, slab.len());
-        let moved = (last_handle != handle).then(|| {
+        let moved_key_id = (last_handle != handle).then(|| {
             let hash = hasher.hash_one(RawRecord(slab.bytes(handle.index())).key());
             *self
                 .by_key
                 .find_mut(hash, |it| *it == last_handle)
                 .expect("a record is in the table") = handle;
-            slab.head(handle.index()).slot
+            slab.meta(handle.index()).key_id
         });
-        (last_use, moved)
+        (last_use, moved_key_id)
     }
 }

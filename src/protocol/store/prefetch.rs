@@ -36,9 +36,9 @@ type Group<T> = SmallVec<[T; GROUP]>;
 pub(crate) struct PrefetchHint<'a> {
     pub(crate) key: &'a [u8],
     /// The argument after the key: a hash field or a set member.
-    pub(crate) next: &'a [u8],
+    pub(crate) after_key: &'a [u8],
     /// The last argument: a member of a sorted set.
-    pub(crate) last: &'a [u8],
+    pub(crate) last_argument: &'a [u8],
 }
 
 /// Identifies a cell to prefetch.
@@ -65,13 +65,13 @@ impl PrefetchTarget for PrefetchHint<'_> {
     }
 
     fn hash(&self, fields: &Fields) -> Option<u64> {
-        let name = if fields.live(Role::Hash) > 0 {
-            role::hash_name(self.next)
-        } else if fields.live(Role::Sorted) > 0 {
-            role::sorted_name(self.last)
+        let name = if fields.live_count(Role::Hash) > 0 {
+            role::hash_field_buf(self.after_key)
+        } else if fields.live_count(Role::Sorted) > 0 {
+            role::sorted_field_buf(self.last_argument)
         } else {
             // A set member has one cell for each origin that added it. The hash ignores the origin, so any will do.
-            role::set_name(self.next, Origin(0))
+            role::set_field_buf(self.after_key, Origin(0))
         };
         fields.cells.hash(name.as_bytes())
     }
@@ -89,9 +89,9 @@ impl Store {
     }
 
     /// Prepares for reading the `GROUP` keys whose numbers (slots) begin at `first`.
-    pub(super) fn prefetch_slots(&self, first: usize) {
+    pub(super) fn prefetch_by_id(&self, first: usize) {
         let guards: Group<_> =
-            (first..first + GROUP).filter_map(|slot| self.entry_in(slot)).collect();
+            (first..first + GROUP).filter_map(|key_id| self.entry_by_id(key_id)).collect();
         let entries: Group<_> = guards.iter().map(|it| it.stored()).collect();
         for entry in entries {
             if let Stored::Packed(record, _) = entry {
@@ -108,7 +108,7 @@ impl Store {
             if group.len() < GROUP_MIN {
                 return;
             }
-            prefetch_group(&group, Some(|old| self.indexes.index.prefetch(old)));
+            prefetch_group(&group, Some(|old| self.indexes.dot_index.prefetch(old)));
         }
     }
 }
@@ -129,27 +129,27 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
         .iter()
         .filter_map(|(reader, target)| Some((reader.map.try_partition(target.key())?, *target)))
         .collect();
-    // Pass 2: find the keys' entries in the partitions' hash tables. `guess` goes by the hash, and compares no keys.
+    // Pass 2: find the keys' entries in the partitions' hash tables. `guess_handle` goes by the hash, and compares no keys.
     let handles: Group<_> =
-        locked.iter().map(|((partition, hash), _)| partition.guess(*hash)).collect();
+        locked.iter().map(|((partition, hash), _)| partition.guess_handle(*hash)).collect();
     let entries: Group<_> = locked
         .iter()
         .zip(handles)
         .filter_map(|(((partition, _), target), handle)| Some((partition.get(handle?), *target)))
         .collect();
     // Pass 3: read the entries. A packed key is one byte string, so nothing more is loaded for it. An unpacked key
-    // points to its string (`whole`) and to its other cells (`fields`).
+    // points to its string (`whole_key_cell`) and to its other cells (`fields`).
     let (mut records, mut cells, mut keys_with_fields) = (Group::new(), Group::new(), Group::new());
     for (entry, target) in entries {
         match entry {
-            Stored::Packed(record, head) => {
+            Stored::Packed(record, meta) => {
                 touch(record.0);
-                black_box(head.slot);
+                black_box(meta.key_id);
                 records.push(record);
             }
             Stored::Unpacked(entry, _) => {
                 touch(&entry.key);
-                cells.extend(entry.whole.as_ref());
+                cells.extend(entry.whole_key_cell.as_ref());
                 keys_with_fields.extend(entry.fields.as_deref().map(|fields| (fields, target)));
             }
         }
@@ -158,7 +158,7 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
     for (fields, _) in &keys_with_fields {
         black_box((fields.hash_sum, fields.member_count(), fields.cells.is_large()));
     }
-    // Pass 5: find the cells' positions (`places`) in their keys. The CPU looks only some 200 instructions ahead, so
+    // Pass 5: find the cells' positions (`cell_indexes`) in their keys. The CPU looks only some 200 instructions ahead, so
     // misses overlap only if little work lies between them. Therefore hash all names first, and look them up in a
     // second loop.
     let hashes: Group<_> = keys_with_fields
@@ -167,17 +167,19 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
             (*fields, fields.cells.is_large().then(|| target.hash(fields)).flatten())
         })
         .collect();
-    let places: Group<_> = hashes
+    let cell_indexes: Group<_> = hashes
         .iter()
         .filter_map(|(fields, hash)| match hash {
-            Some(hash) => Some((*fields, fields.cells.guess_place(*hash)?)),
+            Some(hash) => Some((*fields, fields.cells.guess_cell_index(*hash)?)),
             // Without a hash, take the middle cell, where a small key's binary search begins.
             None => Some((*fields, fields.cells.len() as u32 / 2)),
         })
         .collect();
     // Pass 6: read the cells' names and values.
-    let found_cells: Group<(&[u8], &Cell)> =
-        places.iter().filter_map(|(fields, place)| fields.cells.at_place(*place)).collect();
+    let found_cells: Group<(&[u8], &Cell)> = cell_indexes
+        .iter()
+        .filter_map(|(fields, cell_index)| fields.cells.at_index(*cell_index))
+        .collect();
     for (field, cell) in found_cells {
         touch(field);
         cells.push(cell);
@@ -186,7 +188,7 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
     let Some(on_dot) = on_dot else { return };
     // Packed keys were not searched for the cell. For a short one, guess the first cell, and skip the long ones.
     let short = records.into_iter().filter(|it| it.0.len() <= SHORT_BYTES_MAX);
-    let dots: Group<_> = short.map(|it| it.open().item(0).as_cell_ref().dot()).collect();
+    let dots: Group<_> = short.map(|it| it.open().cell_at(0).as_cell_ref().dot()).collect();
     dots.into_iter().chain(cells.into_iter().map(Cell::dot)).for_each(on_dot);
 }
 

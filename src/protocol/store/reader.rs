@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use super::map::Guard;
+use super::map::ReadGuard;
 use super::partition::Stored;
-use super::usage::Recency;
+use super::usage::UsageTracker;
 use super::view::View;
 use super::{Extent, Kind, Limit, Map, MultiCellWrite, Text, VisibleKey};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
@@ -30,7 +30,7 @@ use crate::protocol::model::time::WallTime;
 pub struct Reader {
     pub(super) map: Arc<Map>,
     /// Records the use of keys, for eviction.
-    pub(super) usage: Recency,
+    pub(super) usage: UsageTracker,
     /// How many reads have found an expired key.
     expired_reads: Arc<AtomicU64>,
 
@@ -41,7 +41,7 @@ impl Reader {
     pub(super) fn new(map: Arc<Map>) -> Self {
         Self {
             map,
-            usage: Recency::default(),
+            usage: UsageTracker::default(),
             expired_reads: Arc::default(),
             replica_state: SharedState::default(),
         }
@@ -64,8 +64,8 @@ impl Reader {
     pub fn undivided<T>(&self, read: impl FnOnce(&Self) -> T) -> Option<T> {
         self.map.yield_to_writer();
         let before = self.map.changes.write_count();
-        let found = before.is_multiple_of(2).then(|| read(self));
-        found.filter(|_| !self.map.changes.has_multi_cell_write_after(before))
+        let result = before.is_multiple_of(2).then(|| read(self));
+        result.filter(|_| !self.map.changes.has_multi_cell_write_after(before))
     }
 
     /// Runs `read` so that it sees a set of keys as they all were at one instant. Returns `None` if another thread may
@@ -83,12 +83,12 @@ impl Reader {
         let (changes, map) = (&self.map.changes, &self.map);
         map.yield_to_writer();
         let before = changes.write_count();
-        let found = read(self);
+        let result = read(self);
         let is_store_unchanged = before.is_multiple_of(2) && changes.write_count() == before;
         let is_intact = is_store_unchanged
             || (!changes.has_global_change_after(before)
                 && keys().into_iter().all(|key| map.changed_at(key.as_ref()) <= before));
-        is_intact.then_some(found)
+        is_intact.then_some(result)
     }
 
     /// Calls `read` with the string at `key`. TTLs are evaluated at `now`.
@@ -98,13 +98,13 @@ impl Reader {
     #[inline]
     pub fn text<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
         let is_limited = false;
-        self.text_within(&Limit::new(is_limited), key, now, read)
+        self.text_limited(&Limit::new(is_limited), key, now, read)
     }
 
     /// Like `text`, but with a limit on the work, because a slow read would block the writer. A read that would exceed
     /// `limit` finds nothing and sets a flag in it. The caller then repeats the read under the shard's lock.
     #[inline]
-    pub(crate) fn text_within<T>(
+    pub(crate) fn text_limited<T>(
         &self,
         limit: &Limit,
         key: &[u8],
@@ -113,11 +113,11 @@ impl Reader {
     ) -> T {
         match self.map.get_unless_flushed(key) {
             Some(entry) => {
-                self.usage.count_read(&entry);
+                self.usage.record_read(&entry);
                 // Fast path for a packed key with a single cell. It is a plain string without a TTL, and short enough
                 // for any limit.
                 if let Stored::Packed(record, _) = entry.stored()
-                    && let Some(value) = record.single().and_then(|it| it.value)
+                    && let Some(value) = record.single_cell().and_then(|it| it.value)
                 {
                     return read(Text::Is(value));
                 }
@@ -166,10 +166,10 @@ impl Reader {
     pub fn version(&self, key: &[u8], now: WallTime) -> Version {
         Version(
             VisibleKey::of(
-                self.map.get_unless_flushed(key).as_ref().map(Guard::view).as_ref(),
+                self.map.get_unless_flushed(key).as_ref().map(ReadGuard::view).as_ref(),
                 now,
             )
-            .version(),
+            .watch_hash(),
         )
     }
 
@@ -180,29 +180,29 @@ impl Reader {
         now: WallTime,
         read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> T {
-        self.read_key_within(None, key, now, read)
+        self.read_key_limited(None, key, now, read)
     }
 
-    /// Like `read_key`, but with a limit as in `text_within`. The `Extent` says how much of the key `read` touches.
+    /// Like `read_key`, but with a limit as in `text_limited`. The `Extent` says how much of the key `read` touches.
     #[inline]
-    pub(in crate::protocol) fn read_key_within<T>(
+    pub(in crate::protocol) fn read_key_limited<T>(
         &self,
         limit: Option<(&Limit, Extent)>,
         key: &[u8],
         now: WallTime,
         read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> T {
-        let entry = self.map.get_unless_flushed(key).inspect(|entry| self.usage.count_read(entry));
+        let entry = self.map.get_unless_flushed(key).inspect(|entry| self.usage.record_read(entry));
         let entry = entry
             .filter(|it| limit.is_none_or(|(limit, extent)| limit.admits(it.stored(), extent)));
-        read(self.visible(entry.as_ref().map(Guard::view).as_ref(), now))
+        read(self.visible(entry.as_ref().map(ReadGuard::view).as_ref(), now))
     }
 
     /// Interprets a key's cells at `now`, and counts the read if it finds the key expired.
     #[inline]
     fn visible<'a>(&self, view: Option<&'a View<'a>>, now: WallTime) -> VisibleKey<'a> {
         let visible = VisibleKey::of(view, now);
-        if visible.leftover_deadline().is_some() {
+        if visible.invisible_deadline().is_some() {
             self.expired_reads.fetch_add(1, Ordering::Relaxed);
         }
         visible
@@ -216,25 +216,25 @@ impl Reader {
 
     /// Returns what a local write by `origin` to a cell needs: an owned key, taken from the stored entry if there is
     /// one, and the causal context, which lists the stored versions that the writer has seen.
-    pub(in crate::protocol) fn prepare(
+    pub(in crate::protocol) fn prepare_write(
         &self,
         key: &[u8],
         field: &Field,
         origin: Origin,
     ) -> (Key, Seen) {
-        match self.map.get(key).as_ref().map(Guard::view) {
-            Some(entry) => (entry.owned_key(), entry.seen(field, origin)),
+        match self.map.get(key).as_ref().map(ReadGuard::view) {
+            Some(entry) => (entry.owned_key(), entry.causal_context_for(field, origin)),
             None => (Key::from(key), Seen::default()),
         }
     }
 
-    /// Like `prepare`, for `content` that `writer` is about to write at `now`. There are two differences:
+    /// Like `prepare_write`, for `content` that `writer` is about to write at `now`. There are two differences:
     /// - If the key has expired by `now`, the context records that the writer knew it.
     /// - The context of a deletion also lists the writer's own previous version, which a context normally leaves out. A
     ///   replica may receive the tombstone without ever receiving that version. When it collects the tombstone, it adds
     ///   the context's dots to its vector. If that version's dot were not among them, the replica would later accept
     ///   the version as a new write, and undo the delete.
-    pub(in crate::protocol) fn prepare_for(
+    pub(in crate::protocol) fn prepare_write_at(
         &self,
         key: &[u8],
         field: &Field,
@@ -242,11 +242,11 @@ impl Reader {
         writer: Origin,
         now: WallTime,
     ) -> (Key, Seen) {
-        // `seen` leaves out the dots of the origin that it is given. For a deletion pass the origin 0, which no node
+        // `causal_context_for` leaves out the dots of the origin that it is given. For a deletion pass the origin 0, which no node
         // has, so that it leaves out nothing.
         let omitted_origin = if content.value().is_some() { writer } else { Origin(0) };
         // Fast path: the context is empty if only the omitted origin has written the key.
-        let has_no_other_writer = |entry: &Guard<'_>| match entry.stored() {
+        let has_no_other_writer = |entry: &ReadGuard<'_>| match entry.stored() {
             Stored::Packed(record, _) => record.only_writer() == Some(omitted_origin),
             Stored::Unpacked(..) => false,
         };
@@ -254,7 +254,7 @@ impl Reader {
             return (Key::from(key), Seen::default());
         };
         let entry = entry.view();
-        let mut seen = entry.seen(field, omitted_origin);
+        let mut seen = entry.causal_context_for(field, omitted_origin);
         let is_expired = |deadline| deadline <= now.0;
         if entry.deadline().is_some_and(is_expired) {
             seen.insert_expired_until(now);
@@ -265,7 +265,7 @@ impl Reader {
     /// The stamp of the string or tombstone at `key`, and whether it is a string.
     pub fn stamp(&self, key: &[u8]) -> Option<(Stamp, bool)> {
         let entry = self.map.get(key)?;
-        entry.view().whole().map(|cell| (cell.stamp(), cell.is_live()))
+        entry.view().whole_key_cell().map(|cell| (cell.stamp(), cell.is_live()))
     }
 }
 

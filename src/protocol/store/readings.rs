@@ -37,7 +37,7 @@ const BEFORE_ANY_EXPIRY: WallTime = WallTime(0);
 
 /// A key's stored cells, together with the value that a read returns.
 struct KeyRead<'a> {
-    entry: &'a View<'a>,
+    view: &'a View<'a>,
     visible: VisibleKey<'a>,
 }
 
@@ -50,14 +50,17 @@ impl Store {
         let entry = &entry.view();
         // An expired key reads as missing, which would make the writes look lost. That is a result of this conflict
         // only if one of the two writes has set the TTL. Otherwise read the key as if it had not expired.
-        let has_ttl = pair.winner.deadline().or(pair.loser.deadline()).is_some();
+        let is_ttl_involved = pair.winner.ttl_deadline().or(pair.loser.ttl_deadline()).is_some();
         let key_read = KeyRead {
-            entry,
-            visible: VisibleKey::of(Some(entry), if has_ttl { now } else { BEFORE_ANY_EXPIRY }),
+            view: entry,
+            visible: VisibleKey::of(
+                Some(entry),
+                if is_ttl_involved { now } else { BEFORE_ANY_EXPIRY },
+            ),
         };
         // A TTL has lost to a `SET` or `DEL`, and the key has a TTL again. That needs no record. The old TTL belonged
         // to the replaced value, and if that value is lost, it gets a record of its own.
-        if pair.loser.deadline().is_some()
+        if pair.loser.ttl_deadline().is_some()
             && pair.winner.field.is_whole_key()
             && entry.deadline().is_some()
         {
@@ -73,7 +76,7 @@ impl Store {
             std::mem::swap(&mut pair.winner, &mut pair.loser);
             pair.was_held = !pair.was_held;
         }
-        pair.winner = key_read.visible_instead_of(pair.winner, &pair.loser)?;
+        pair.winner = key_read.visible_winner_over(pair.winner, &pair.loser)?;
         // A record must not keep a value beyond its TTL, so give both sides their expiry times. The key's TTL applies
         // to the loser too, unless the winner has replaced the whole key.
         let deadline = entry.deadline().map(WallTime);
@@ -92,18 +95,19 @@ impl Store {
     pub(super) fn evaluate_winner(&self, record: &mut Record) -> Option<Record> {
         let entry = self.map.get(&record.key)?;
         let entry = &entry.view();
-        let key_read = KeyRead { entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) };
+        let key_read =
+            KeyRead { view: entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) };
         if !key_read.is_stored(&record.winner) || key_read.reflects(&record.winner) {
             return None;
         }
-        let mut visible = key_read.visible_instead_of(record.loser.clone(), &record.winner)?;
+        let mut visible = key_read.visible_winner_over(record.loser.clone(), &record.winner)?;
         // A record needs proof that the writer of the visible value had not seen the hidden write.
         // - If the hidden write is a value, that is certain: a writer that had seen it could not have added another
         //   type.
         // - If it is a delete, the writer may have seen it and then created the key again, which is no conflict. Only
         //   that writer knows, so a hidden delete counts only if this node wrote the visible value.
         let is_concurrent =
-            record.winner.has_value() || self.indexes.causality.wrote(visible.dot());
+            record.winner.has_client_value() || self.indexes.causality.wrote(visible.dot());
         if !is_concurrent || visible.stamp <= record.winner.stamp {
             return None;
         }
@@ -119,7 +123,8 @@ impl Store {
             return Vec::new();
         };
         let entry = &entry.view();
-        let key_read = KeyRead { entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) };
+        let key_read =
+            KeyRead { view: entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) };
         // The possible winners: each origin's latest cell of the visible type.
         let mut latest_by_origin = BTreeMap::new();
         for cell in entry.cells().filter(|cell| key_read.is_of_visible_type(cell)) {
@@ -132,7 +137,7 @@ impl Store {
             let mut loser = side_of(cell);
             let has_seen_candidate = |other: &CellView<'_>| {
                 other.stamp().origin == cell.stamp().origin || {
-                    let (seen, _) = other.context();
+                    let (seen, _) = other.causal_context();
                     seen.contains(cell.dot())
                 }
             };
@@ -165,7 +170,7 @@ impl Reader {
     pub(crate) fn reflects_loser(&self, record: &Record) -> bool {
         let Some(entry) = self.map.get(&record.key) else { return false };
         let entry = &entry.view();
-        KeyRead { entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) }
+        KeyRead { view: entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) }
             .reflects(&record.loser)
     }
 }
@@ -173,7 +178,7 @@ impl Reader {
 impl KeyRead<'_> {
     /// Whether the store still has the write's cell.
     fn is_stored(&self, side: &Side) -> bool {
-        self.entry.cell(&side.field).is_some_and(|it| it.dot() == side.dot())
+        self.view.cell(&side.field).is_some_and(|it| it.dot() == side.dot())
     }
 
     /// Whether a cell is a value of the type that a read shows.
@@ -186,13 +191,13 @@ impl KeyRead<'_> {
 
     /// Whether a read shows the write's effect, whether from its own cell or from another with the same value.
     fn reflects(&self, Side { field, content, .. }: &Side) -> bool {
-        let (entry, kind, value) = (self.entry, self.visible.kind(), content.value());
+        let (entry, kind, value) = (self.view, self.visible.kind(), content.value());
         if field.is_whole_key() {
             // A delete shows if the key does not exist.
             let Some(value) = value else { return kind.is_none() };
             // If the key also has increments, they hide a string that is not a number.
             let survives_increments =
-                entry.live(Role::Count) == 0 || number::integer(value).is_some();
+                entry.live_count(Role::Count) == 0 || number::integer(value).is_some();
             return kind == Some(Kind::Text)
                 && entry.string() == Some(value)
                 && survives_increments;
@@ -226,7 +231,7 @@ impl KeyRead<'_> {
             (Role::Count, _) => stored.is_some(),
             // A list that was deleted and written again has its elements at other positions, so search by value.
             (Role::List, _) if entry.cell(field).is_none() => {
-                entry.live(Role::List) <= SEARCHED_ELEMENTS_MAX
+                entry.live_count(Role::List) <= SEARCHED_ELEMENTS_MAX
                     && entry.elements(Role::List).any(|it| it.value() == value)
             }
             _ => stored == value,
@@ -236,35 +241,35 @@ impl KeyRead<'_> {
     /// Returns the write to report as the winner: the one that a read shows instead of `loser`. `other` is the write
     /// that `loser` conflicted with. Returns `None` if no concurrent write hides the loser, as when its own writer has
     /// superseded it.
-    fn visible_instead_of(&self, other: Side, loser: &Side) -> Option<Side> {
+    fn visible_winner_over(&self, other: Side, loser: &Side) -> Option<Side> {
         let Some(kind) = self.visible.kind() else { return Some(other) };
         let is_concurrent = |cell: &CellView<'_>| {
-            let ((seen, absorbed_dots), dot) = (cell.context(), loser.dot());
-            let successor = Dot { seq: dot.seq.saturating_add(1), ..dot };
-            // `absorbed_dots` are the writes that this cell has beaten here. Suppose that node A deleted the key and
+            let ((seen, beaten_dots), dot) = (cell.causal_context(), loser.dot());
+            let next_dot = Dot { seq: dot.seq.saturating_add(1), ..dot };
+            // `beaten_dots` are the writes that this cell has beaten here. Suppose that node A deleted the key and
             // then wrote it again, and this cell has beaten that second write too. A had then already undone its own
             // delete, so the delete has not lost to this cell.
             let is_delete_undone =
-                loser.content.value().is_none() && absorbed_dots.contains(successor);
+                loser.content.value().is_none() && beaten_dots.contains(next_dot);
             cell.dot().origin != dot.origin && !seen.contains(dot) && !is_delete_undone
         };
         let can_be_winner =
             |cell: &CellView<'_>| self.is_of_visible_type(cell) && is_concurrent(cell);
         if self.is_stored(loser) {
             // The loser is stored but hidden. Find a cell that hides it, preferably the one at the other write's field.
-            let other_cell = self.entry.cell(&other.field).filter(|it| !it.field().is_whole_key());
-            let elements = std::iter::once_with(|| self.entry.elements(kind.role())).flatten();
+            let other_cell = self.view.cell(&other.field).filter(|it| !it.field().is_whole_key());
+            let elements = std::iter::once_with(|| self.view.elements(kind.role())).flatten();
             return other_cell
                 .into_iter()
                 .chain(elements)
-                .chain(self.entry.whole())
+                .chain(self.view.whole_key_cell())
                 .find(can_be_winner)
                 .map(side_of);
         }
         // The loser's cell is gone, so `other` has won, with one exception. Suppose that `other` deleted a hash, and
         // its writer then set the loser's field again. A read shows that new value, so it is reported as the winner.
         let is_delete = other.field.is_whole_key() && other.content.value().is_none();
-        let rewritten = self.entry.cell(&loser.field).filter(|it| is_delete && can_be_winner(it));
+        let rewritten = self.view.cell(&loser.field).filter(|it| is_delete && can_be_winner(it));
         let rewritten = rewritten.filter(|it| it.dot().origin == other.stamp.origin);
         Some(rewritten.map_or(other, side_of))
     }

@@ -7,7 +7,7 @@
 use twox_hash::XxHash3_64;
 
 use super::expiring::KeyStateBefore;
-use super::index::Slot;
+use super::index::KeyId;
 use super::version::Cell;
 use super::{Fingerprint, Merged, Store};
 #[cfg(test)]
@@ -27,39 +27,39 @@ impl Store {
     ///
     /// When a merge overwrites a cell, the store lists its dot for the deltas that are being sent. This function does
     /// not, because the caller guarantees that no peer still needs the tombstone.
-    pub(in crate::protocol) fn collect(&mut self, dot: Dot) -> Option<Seen> {
+    pub(in crate::protocol) fn collect_tombstone(&mut self, dot: Dot) -> Option<Seen> {
         if !self.indexes.tombstones.contains(&dot) {
             return None;
         }
-        let mut beaten = Seen::default();
+        let mut superseded = Seen::default();
         let location =
-            self.indexes.index.location(dot).expect("a tombstone that is kept is in the index");
-        let key = self.key_at(location.slot).expect("the index names only kept keys");
+            self.indexes.dot_index.location(dot).expect("a tombstone that is kept is in the index");
+        let key = self.key_by_id(location.key_id).expect("the index names only kept keys");
         // Fast path: remove the tombstone of a single element from a packed key, without unpacking the key. It is not
         // used while a flush is in progress, because it does not update the flush's key counts.
         let may_edit_packed = !self.is_flushing();
-        let mut locked = self.map.lock(&mut self.slots, &key);
+        let mut locked = self.map.lock(&mut self.key_ids, &key);
         let is_last_edit = true;
         if may_edit_packed
             && locked.edit(is_last_edit, |table| self.indexes.collect_packed(table, &key, dot))
         {
-            return Some(beaten);
+            return Some(superseded);
         }
         let mut entry = locked.unpack();
-        let field = entry.find(dot, location.place).map(|(field, _)| Field::new(field));
+        let field = entry.find_by_dot(dot, location.cell_index).map(|(field, _)| Field::new(field));
         let field = field.expect("the index names only cells that are kept");
         // Removing a tombstone changes no value. The only key counts that it can change are those of a flush in
         // progress, which counts the live keys that are newer than the flush.
-        let post_flush = self.indexes.flush_marks.post_flush(&entry.view(), entry.slot);
-        if let Some(old) = entry.take(&field, &mut self.indexes.index) {
+        let flush_contribution = self.indexes.flush_marks.contribution(&entry.view(), entry.key_id);
+        if let Some(old) = entry.take_cell(&field, &mut self.indexes.dot_index) {
             self.indexes.remove_cell(&key, &field, old.as_cell_ref());
-            self.indexes.flush_marks.recount(post_flush, &entry.view(), entry.slot);
+            self.indexes.flush_marks.recount(flush_contribution, &entry.view(), entry.key_id);
             if field.is_empty() || role_of(&key, &field) == Role::EndMarker {
-                beaten.merge(old.seen());
-                beaten.merge(old.absorbed_dots());
+                superseded.merge(old.seen());
+                superseded.merge(old.beaten_dots());
             }
         }
-        Some(beaten)
+        Some(superseded)
     }
 
     /// Returns the dots of the key's tombstones that would beat this version of a cell, if it were merged.
@@ -72,10 +72,13 @@ impl Store {
         let Some(entry) = self.map.get(&cell.key) else { return Vec::new() };
         let entry = entry.view().competitors(&cell.field);
         let new = Cell::new(stamp, seq, cell.content.clone(), cell.seen.clone());
-        let competitors =
-            entry.whole.iter().chain(entry.cell(&cell.field)).chain(entry.end_marker_cells());
+        let competitors = entry
+            .whole_key_cell
+            .iter()
+            .chain(entry.cell(&cell.field))
+            .chain(entry.end_marker_cells());
         let tombstones = competitors.filter(|it| !it.is_live()).map(Cell::dot);
-        let beats = |dot: &Dot| entry.covers(&cell.key, &cell.field, &new, *dot);
+        let beats = |dot: &Dot| entry.cell_would_cover(&cell.key, &cell.field, &new, *dot);
         tombstones.filter(beats).collect()
     }
 
@@ -111,16 +114,16 @@ impl Store {
     pub(in crate::protocol) fn repair(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         // A dot identifies one cell, so reject a cell whose dot is stored under another key or field.
         let dot = Dot { origin: stamp.origin, seq };
-        let has_other_name =
+        let is_other_cell =
             |(_, stored): (Stamp, CellWrite)| stored.key != cell.key || stored.field != cell.field;
-        if self.cell(dot).is_some_and(has_other_name) {
+        if self.cell(dot).is_some_and(is_other_cell) {
             return false;
         }
         if self.would_lose(stamp, seq, cell) {
             return false;
         }
         if self.read_by_dot(dot, |_, stored| stored.stamp()) == Some(stamp) {
-            let mut entry = self.map.lock_unpacked(&mut self.slots, &cell.key);
+            let mut entry = self.map.lock_unpacked(&mut self.key_ids, &cell.key);
             let Some(stored) = entry.cell_mut(&cell.field) else { return false };
             let theirs = cell.content.value().unwrap_or_default();
             let ours = stored.content.value().unwrap_or_default();
@@ -128,8 +131,10 @@ impl Store {
                 return false;
             }
             // A merge would skip a version with the same stamp, so remove the stored one first.
-            let before = KeyStateBefore::capture(&entry.view(), entry.slot, &self.indexes);
-            let Some(old) = entry.take(&cell.field, &mut self.indexes.index) else { return false };
+            let before = KeyStateBefore::capture(&entry.view(), entry.key_id, &self.indexes);
+            let Some(old) = entry.take_cell(&cell.field, &mut self.indexes.dot_index) else {
+                return false;
+            };
             self.indexes.remove_cell(&cell.key, &cell.field, old.as_cell_ref());
             self.indexes.reindex_key(&mut entry, before);
         }
@@ -140,16 +145,16 @@ impl Store {
     /// Recomputes the fingerprint, and each key's part of it, from the stored cells.
     pub(in crate::protocol) fn recompute_fingerprint(&mut self) {
         let (mut fingerprint, mut reserved) = (Fingerprint::default(), Fingerprint::default());
-        for slot in 0..self.slots() {
-            let Some(key) = &self.key_at(Slot(slot as u32)) else { continue };
-            let mut entry = self.map.lock_unpacked(&mut self.slots, key);
-            let hash_sum = entry.recompute_sum();
+        for key_id in 0..self.key_id_count() {
+            let Some(key) = &self.key_by_id(KeyId(key_id as u32)) else { continue };
+            let mut entry = self.map.lock_unpacked(&mut self.key_ids, key);
+            let hash_sum = entry.compute_hash_sum();
             fingerprint.add(hash_sum.0);
             if key.is_reserved() {
                 reserved.add(hash_sum.0);
                 continue;
             }
-            let before = KeyStateBefore::capture(&entry.view(), entry.slot, &self.indexes);
+            let before = KeyStateBefore::capture(&entry.view(), entry.key_id, &self.indexes);
             if let Some(fields) = &mut entry.fields {
                 fields.hash_sum = hash_sum;
             }
@@ -162,22 +167,23 @@ impl Store {
     #[cfg(test)]
     pub(crate) fn collect_everything(&mut self) {
         let dots: Vec<Dot> = self.indexes.tombstones.iter().copied().collect();
-        dots.into_iter().for_each(|dot| drop(self.collect(dot)));
+        dots.into_iter().for_each(|dot| drop(self.collect_tombstone(dot)));
     }
 
     /// Simulates memory corruption: overwrites a string without a write, or removes it if `content` is `None`.
     #[cfg(test)]
     pub(in crate::protocol) fn corrupt(&mut self, key: &[u8], content: Option<&[u8]>) {
-        let mut entry = self.map.lock_unpacked(&mut self.slots, key);
+        let mut entry = self.map.lock_unpacked(&mut self.key_ids, key);
         match content {
             Some(content) => {
-                entry.whole.as_mut().unwrap().content = Content::from(content);
+                entry.whole_key_cell.as_mut().unwrap().content = Content::from(content);
                 drop(entry);
             }
             None => {
-                let old = entry.take(&Field::whole_key(), &mut self.indexes.index).unwrap();
+                let old =
+                    entry.take_cell(&Field::whole_key(), &mut self.indexes.dot_index).unwrap();
                 self.indexes.remove_cell(&Key::from(key), &Field::whole_key(), old.as_cell_ref());
-                self.indexes.keys_live[0] -= 1;
+                self.indexes.live_key_counts[0] -= 1;
                 drop(entry);
             }
         }
@@ -191,17 +197,17 @@ impl Store {
     ) -> Vec<Seen> {
         let dots = self.indexes.tombstones.iter().filter(|dot| is_stable(**dot));
         let dots: Vec<Dot> = dots.copied().collect();
-        dots.into_iter().filter_map(|dot| self.collect(dot)).collect()
+        dots.into_iter().filter_map(|dot| self.collect_tombstone(dot)).collect()
     }
 
     /// Iterates over all stored cells, ordered by slot and then by field.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
+    pub(crate) fn all_cells(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
         self.keys().flat_map(|key| self.cells_of(&key))
     }
 
     /// Returns the dots of the cells of reserved keys.
     pub(in crate::protocol) fn reserved_dots(&self) -> Vec<Dot> {
-        self.keys().filter(Key::is_reserved).flat_map(|key| self.dots_at(&key)).collect()
+        self.keys().filter(Key::is_reserved).flat_map(|key| self.dots_of_key(&key)).collect()
     }
 
     /// Returns the stored cells of a key, ordered by field.

@@ -18,7 +18,7 @@ use std::ops::Range;
 use twox_hash::XxHash3_64;
 
 use super::partition::Stored;
-use super::{Kind, SKIPPED_SLOTS_MAX, Store};
+use super::{Kind, SKIPPED_KEYS_MAX, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::WallTime;
 
@@ -40,7 +40,7 @@ const CURSOR_FORMAT_BIT: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
 /// them list a whole partition, unless the caller's `count_max` keeps them smaller.
 const PAGES_PER_PARTITION: usize = 32;
 
-/// A call may skip about `SKIPPED_SLOTS_MAX` keys that clients cannot see, such as expired ones. Each of those has to
+/// A call may skip about `SKIPPED_KEYS_MAX` keys that clients cannot see, such as expired ones. Each of those has to
 /// be decoded. A deleted key is much cheaper to skip, so this many deleted keys count as one.
 const DELETED_PER_INVISIBLE: usize = 16;
 
@@ -90,7 +90,7 @@ impl Position {
 impl Store {
     /// Returns the first `count` keys at or after the position `from` that are visible at `now`. A large store returns
     /// more, up to `count_max`. A page has fewer if it has to skip many deleted or invisible keys.
-    pub(in crate::protocol) fn page(
+    pub(in crate::protocol) fn scan_page(
         &self,
         from: Position,
         count: usize,
@@ -98,17 +98,17 @@ impl Store {
         now: WallTime,
     ) -> Page {
         // `end` is the first position after the page. It stays `END` until the page is full.
-        let (mut keys, mut end, mut skipped) = (Vec::new(), Position::END, 0);
+        let (mut keys, mut end, mut skipped_count) = (Vec::new(), Position::END, 0);
         for number in from.partition()..=u8::MAX {
             let Some(partition) = self.map.partition_by_number(number) else { continue };
             // Collect the partition's keys at or after `from`. A deleted key is recognized without hashing it.
-            let (mut candidates, mut deleted) = (Vec::new(), 0);
+            let (mut candidates, mut deleted_count) = (Vec::new(), 0);
             for handle in partition.handles() {
                 match partition.get(handle) {
                     Stored::Packed(record, _)
-                        if record.single().is_some_and(|cell| cell.value.is_none()) =>
+                        if record.single_cell().is_some_and(|cell| cell.value.is_none()) =>
                     {
-                        deleted += 1
+                        deleted_count += 1
                     }
                     stored => {
                         let position = Position::of(stored.key());
@@ -117,7 +117,7 @@ impl Store {
                     }
                 }
             }
-            skipped += deleted / DELETED_PER_INVISIBLE;
+            skipped_count += deleted_count / DELETED_PER_INVISIBLE;
             // Use a heap, so that only the keys of the page are ordered and read.
             let mut candidates = BinaryHeap::from(candidates);
             let count = count.max(partition.len() / PAGES_PER_PARTITION).clamp(1, count_max);
@@ -127,7 +127,7 @@ impl Store {
                 let visible = self
                     .visible_key(&partition.get(handle).view(), now)
                     .map(|(key, kind)| (position, key, kind));
-                skipped += usize::from(visible.is_none());
+                skipped_count += usize::from(visible.is_none());
                 if visible.is_some() && keys.len() >= count {
                     // This key is one too many, so the page ends at its position. Several keys can have the same
                     // position, and a cursor cannot separate them, so all of them go to the next page. But if that
@@ -136,7 +136,7 @@ impl Store {
                 }
                 keys.extend(visible);
             }
-            if end == Position::END && skipped >= SKIPPED_SLOTS_MAX {
+            if end == Position::END && skipped_count >= SKIPPED_KEYS_MAX {
                 // The page is not full, but has done enough work for one call.
                 end = Position::after_partition(number);
             }

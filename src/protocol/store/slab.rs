@@ -3,7 +3,7 @@
 //!
 //! The records lie in *blocks*, separate allocations of a fixed size, so that a large slab grows without being copied.
 
-use super::index::Slot;
+use super::index::KeyId;
 use super::last_use::LastUse;
 
 /// The size of a block: one that allocators do not round up, and small, as a store has thousands of slabs.
@@ -14,40 +14,40 @@ const BLOCK_BYTES: usize = 8_192;
 const ZEROING_STEP_BYTES: usize = 2_048;
 
 /// The metadata that is stored with a record.
-pub(super) struct Head {
+pub(super) struct RecordMeta {
     /// The number that the store has given the key.
-    pub(super) slot: Slot,
+    pub(super) key_id: KeyId,
     pub(super) last_use: LastUse,
 }
 
 pub(super) struct Slab {
     /// The bytes that each record takes, padding included.
-    pub(super) size: u32,
+    pub(super) record_bytes: u32,
     records_per_block: u32,
     blocks: Vec<Vec<u8>>,
     /// The metadata of each record, by index.
-    heads: Vec<Head>,
+    metas: Vec<RecordMeta>,
 }
 
 impl Slab {
-    pub(super) fn new(size: u32) -> Self {
+    pub(super) fn new(record_bytes: u32) -> Self {
         Self {
-            size,
-            records_per_block: BLOCK_BYTES as u32 / size,
+            record_bytes,
+            records_per_block: BLOCK_BYTES as u32 / record_bytes,
             blocks: Vec::new(),
-            heads: Vec::new(),
+            metas: Vec::new(),
         }
     }
 
     pub(super) fn len(&self) -> u32 {
-        self.heads.len() as u32
+        self.metas.len() as u32
     }
 
     /// Returns the index of a record's block, and the record's byte range there.
     #[inline]
     fn span(&self, index: u32) -> (usize, std::ops::Range<usize>) {
-        let start = (index % self.records_per_block * self.size) as usize;
-        ((index / self.records_per_block) as usize, start..start + self.size as usize)
+        let start = (index % self.records_per_block * self.record_bytes) as usize;
+        ((index / self.records_per_block) as usize, start..start + self.record_bytes as usize)
     }
 
     #[inline]
@@ -57,8 +57,8 @@ impl Slab {
     }
 
     #[inline]
-    pub(super) fn head(&self, index: u32) -> &Head {
-        &self.heads[index as usize]
+    pub(super) fn meta(&self, index: u32) -> &RecordMeta {
+        &self.metas[index as usize]
     }
 
     #[inline]
@@ -67,7 +67,7 @@ impl Slab {
         self.blocks[block][span][..record.len()].copy_from_slice(record);
     }
 
-    pub(super) fn push(&mut self, head: Head, record: &[u8]) {
+    pub(super) fn push(&mut self, meta: RecordMeta, record: &[u8]) {
         let (block, span) = self.span(self.len());
         if block == self.blocks.len() {
             // The first block grows on demand.
@@ -83,11 +83,11 @@ impl Slab {
             block.resize(length, 0);
         }
         block[span][..record.len()].copy_from_slice(record);
-        self.heads.push(head);
+        self.metas.push(meta);
     }
 
     /// Removes a record, and returns its metadata. The last record takes its index.
-    pub(super) fn swap_remove(&mut self, index: u32) -> Head {
+    pub(super) fn swap_remove(&mut self, index: u32) -> RecordMeta {
         let ((block, span), (last_block, last_span)) =
             (self.span(index), self.span(self.len() - 1));
         match self.blocks.get_disjoint_mut([block, last_block]) {
@@ -97,14 +97,14 @@ impl Slab {
         }
         // Free the last block if it held only the last record.
         self.blocks.pop_if(|_| last_span.start == 0);
-        if self.heads.len() < self.heads.capacity() / 4 {
-            self.heads.shrink_to(2 * self.heads.len());
+        if self.metas.len() < self.metas.capacity() / 4 {
+            self.metas.shrink_to(2 * self.metas.len());
         }
-        let head = self.heads.swap_remove(index as usize);
+        let meta = self.metas.swap_remove(index as usize);
         // Keys that grow leave many slabs empty, so an empty slab frees all its memory.
-        if self.heads.is_empty() {
-            *self = Self::new(self.size);
+        if self.metas.is_empty() {
+            *self = Self::new(self.record_bytes);
         }
-        head
+        meta
     }
 }

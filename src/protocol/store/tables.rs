@@ -8,7 +8,7 @@ use std::hash::BuildHasher;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use super::named::NamedPlaces;
+use super::named::CellArena;
 use crate::protocol::model::role::{self, Role};
 
 /// At this many names the table is split into `PARTS` tables, so that growth rehashes a small part at a time.
@@ -57,30 +57,34 @@ impl NameIndex {
     /// Returns the first place with this hash that `is_match` accepts.
     #[inline]
     pub(super) fn find(&self, hash: u64, mut is_match: impl FnMut(u32) -> bool) -> Option<u32> {
-        self.parts[self.part(hash)].find(hash, |place| is_match(*place)).copied()
+        self.parts[self.part(hash)].find(hash, |cell_index| is_match(*cell_index)).copied()
     }
 
-    /// Inserts a new name. `places` supplies the existing names for rehashing.
-    pub(super) fn insert(&mut self, name: &[u8], place: u32, places: &NamedPlaces) {
+    /// Inserts a new name. `arena` supplies the existing names for rehashing.
+    pub(super) fn insert(&mut self, name: &[u8], cell_index: u32, arena: &CellArena) {
         let hasher = self.hasher.clone();
-        let hash_at = |place: &u32| places.get(*place).map_or(0, |(name, _)| hash(&hasher, name));
+        let hash_at =
+            |cell_index: &u32| arena.get(*cell_index).map_or(0, |(name, _)| hash(&hasher, name));
         let must_split = self.len == SPLIT_AT && self.parts.len() == 1;
         let old_tables =
             must_split.then(|| std::mem::replace(&mut self.parts, vec![HashTable::new(); PARTS]));
         // After a split, all old places are inserted again, before the new one.
-        let old_places =
-            old_tables.into_iter().flatten().flatten().map(|place| (hash_at(&place), place));
-        for (hash, place) in old_places.chain([(self.hash(name), place)]) {
+        let old_entries = old_tables
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|cell_index| (hash_at(&cell_index), cell_index));
+        for (hash, cell_index) in old_entries.chain([(self.hash(name), cell_index)]) {
             let part = self.part(hash);
-            self.parts[part].insert_unique(hash, place, hash_at);
+            self.parts[part].insert_unique(hash, cell_index, hash_at);
         }
         self.len += 1;
     }
 
-    pub(super) fn remove(&mut self, name: &[u8], place: u32) {
+    pub(super) fn remove(&mut self, name: &[u8], cell_index: u32) {
         let hash = self.hash(name);
         let part = self.part(hash);
-        if let Ok(entry) = self.parts[part].find_entry(hash, |other| *other == place) {
+        if let Ok(entry) = self.parts[part].find_entry(hash, |other| *other == cell_index) {
             entry.remove();
             self.len -= 1;
         }

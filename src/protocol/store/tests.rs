@@ -270,7 +270,7 @@ proptest! {
             prop_assert_eq!(tombstones.iter().copied().collect::<BTreeSet<_>>(), listed);
             if collects && !tombstones.is_empty() {
                 let dot = *choice.get(&tombstones);
-                prop_assert!(store.collect(dot).is_some() && store.collect(dot).is_none());
+                prop_assert!(store.collect_tombstone(dot).is_some() && store.collect_tombstone(dot).is_none());
                 prop_assert!(store.cell(dot).is_none());
                 model.retain(|(key, _), (stamp, stored, _)| {
                     if *stored == dot {
@@ -285,7 +285,7 @@ proptest! {
             prop_assert_eq!(store.fingerprint(), recomputed_fingerprint(&store));
             let keys: BTreeSet<_> = model.keys().map(|(key, _)| key).collect();
             prop_assert_eq!(store.keys().count(), keys.len());
-            prop_assert!(store.slots() <= 3, "slots are given out again");
+            prop_assert!(store.key_id_count() <= 3, "slots are given out again");
             let mut scanned = BTreeSet::new();
             store.scan(0, 100, WallTime(0), |key, _| assert!(scanned.insert(key.clone())));
             prop_assert_eq!(scanned, live_keys(&model));

@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use parking_lot::Mutex;
 
 use super::footprint;
-use super::index::Slot;
+use super::index::KeyId;
 use super::last_use::{LEASE_MILLISECONDS, LastUse};
-use super::map::Guard;
+use super::map::ReadGuard;
 use super::partition::Stored;
 use super::{Reader, Store};
 use crate::protocol::model::cell::Key;
@@ -29,7 +29,7 @@ const QUEUED_BYTES_EXTRA: usize = 8;
 
 /// The usage tracking of one store, shared with its readers.
 #[derive(Clone, Default)]
-pub(super) struct Recency(Arc<Shared>);
+pub(super) struct UsageTracker(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -46,11 +46,11 @@ struct Shared {
 pub(in crate::protocol) struct Candidate {
     pub(in crate::protocol) key: Key,
     /// The milliseconds since its last use, plus one lease, so that the number is not negative while a lease runs.
-    pub(in crate::protocol) idle: u32,
+    pub(in crate::protocol) idle_milliseconds: u32,
     pub(in crate::protocol) deadline: Option<u64>,
 }
 
-impl Recency {
+impl UsageTracker {
     /// Returns the low 32 bits of the clock, or `None` while nothing is tracked.
     #[inline]
     fn now(&self) -> Option<u32> {
@@ -60,20 +60,20 @@ impl Recency {
     /// Counts a read as a use. If at most half of a lease remains, queues the key for a report and renews the lease.
     /// While the queue is full, only records the use at this replica.
     #[inline]
-    pub(super) fn count_read(&self, entry: &Guard<'_>) {
+    pub(super) fn record_read(&self, entry: &ReadGuard<'_>) {
         let Some(now) = self.now() else { return };
         let entry = entry.stored();
         if self.0.bytes_left.load(Relaxed) == 0 {
             entry.last_use().touch(now);
         // `idle` is 0 at the start of a lease, and reaches `LEASE_MILLISECONDS` at its end.
-        } else if entry.last_use().idle(now) > LEASE_MILLISECONDS / 2 {
+        } else if entry.last_use().idle_milliseconds(now) > LEASE_MILLISECONDS / 2 {
             self.queue(entry, now);
         }
     }
 
     /// Counts a write as a use. `last_use` is called only while usage is tracked.
     #[inline]
-    pub(super) fn count_write<'a>(&self, last_use: impl FnOnce() -> &'a LastUse) {
+    pub(super) fn record_write<'a>(&self, last_use: impl FnOnce() -> &'a LastUse) {
         if let Some(now) = self.now() {
             last_use().touch(now);
         }
@@ -91,7 +91,7 @@ impl Recency {
             .bytes_left
             .store(bytes_left.saturating_sub(entry.key().len() + QUEUED_BYTES_EXTRA), Relaxed);
         reads.push(entry.key().into());
-        entry.last_use().lease(now);
+        entry.last_use().start_lease(now);
     }
 }
 
@@ -124,38 +124,49 @@ impl Reader {
     }
 
     /// Gives a lease to the keys that a peer has reported as read.
-    pub(crate) fn count_reads(&self, keys: &[Key]) {
+    pub(crate) fn record_peer_reads(&self, keys: &[Key]) {
         if let Some(now) = self.usage.now() {
             keys.iter()
                 .filter_map(|key| self.map.get(key))
-                .for_each(|it| it.stored().last_use().lease(now));
+                .for_each(|it| it.stored().last_use().start_lease(now));
         }
     }
 }
 
 impl Store {
-    /// Returns the key with the number `slot` as a candidate for eviction, if clients can see it at `now`.
-    pub(in crate::protocol) fn candidate(&self, slot: usize, now: WallTime) -> Option<Candidate> {
-        let entry = self.entry_in(slot)?;
+    /// Returns the key with the number `key_id` as a candidate for eviction, if clients can see it at `now`.
+    pub(in crate::protocol) fn eviction_candidate(
+        &self,
+        key_id: usize,
+        now: WallTime,
+    ) -> Option<Candidate> {
+        let entry = self.entry_by_id(key_id)?;
         let (key, _) = self.visible_key(&entry.view(), now)?;
-        let idle = self.reader.usage.now().map_or(0, |now| entry.stored().last_use().idle(now));
-        Some(Candidate { key, idle, deadline: entry.view().deadline() })
+        let idle_milliseconds = self
+            .reader
+            .usage
+            .now()
+            .map_or(0, |now| entry.stored().last_use().idle_milliseconds(now));
+        Some(Candidate { key, idle_milliseconds, deadline: entry.view().deadline() })
     }
 
     /// Iterates over the numbers (slots) of the keys that expire after `now`, the next to expire first.
-    pub(in crate::protocol) fn expiring(&self, now: WallTime) -> impl Iterator<Item = usize> {
-        let from = (now.0.saturating_add(1), Slot(0));
-        self.expiring_from(from, WallTime(u64::MAX)).map(|(_, slot)| slot.0 as usize)
+    pub(in crate::protocol) fn expiring_key_ids(
+        &self,
+        now: WallTime,
+    ) -> impl Iterator<Item = usize> {
+        let from = (now.0.saturating_add(1), KeyId(0));
+        self.expiring_from(from, WallTime(u64::MAX)).map(|(_, key_id)| key_id.0 as usize)
     }
 
     /// About how much memory deleting a key frees, once its tombstone is collected.
-    pub(in crate::protocol) fn bytes_at(&self, key: &[u8], now: WallTime) -> usize {
+    pub(in crate::protocol) fn key_bytes(&self, key: &[u8], now: WallTime) -> usize {
         self.map
             .get(key)
             .as_ref()
-            .map(Guard::view)
+            .map(ReadGuard::view)
             .filter(|view| view.kind(now).is_some())
-            .map_or(0, |view| footprint::key(&view))
+            .map_or(0, |view| footprint::key_bytes(&view))
     }
 
     /// Estimates the memory of the keys that exist at `now`. Expired keys are assumed to have the average size.
@@ -193,8 +204,8 @@ mod tests {
         store.reader().text(n.to_string().as_bytes(), WallTime(0), |_| ());
     }
 
-    fn idle(store: &Store, slot: usize) -> u32 {
-        store.candidate(slot, WallTime(0)).unwrap().idle
+    fn idle_time_of(store: &Store, key_id: usize) -> u32 {
+        store.eviction_candidate(key_id, WallTime(0)).unwrap().idle_milliseconds
     }
 
     /// The second start time makes the 32 stored bits of the clock wrap around.
@@ -208,10 +219,10 @@ mod tests {
                 set_clock(&peer, now);
                 read(&local, 7);
                 let keys = local.reader().take_reads(1_000);
-                peer.reader().count_reads(&keys);
+                peer.reader().record_peer_reads(&keys);
                 reports += keys.len();
-                assert!(idle(&peer, 7) < LEASE_MILLISECONDS);
-                assert_eq!(idle(&peer, 8), LEASE_MILLISECONDS + (now - start) as u32);
+                assert!(idle_time_of(&peer, 7) < LEASE_MILLISECONDS);
+                assert_eq!(idle_time_of(&peer, 8), LEASE_MILLISECONDS + (now - start) as u32);
             }
             assert_eq!(reports, 20);
         }
@@ -225,7 +236,7 @@ mod tests {
         let mut reported = store.reader().take_reads(100);
         for _ in 0..10 {
             (0..100).for_each(|n| read(&store, n));
-            assert!((0..100).all(|slot| idle(&store, slot) <= LEASE_MILLISECONDS));
+            assert!((0..100).all(|key_id| idle_time_of(&store, key_id) <= LEASE_MILLISECONDS));
             let keys = store.reader().take_reads(100);
             // A key counts at least 9 bytes, so the twelfth exhausts the 100.
             assert!(keys.len() <= 12);

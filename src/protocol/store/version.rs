@@ -1,7 +1,7 @@
 //! One stored version of a cell, and the rules for which of two versions wins.
 //!
 //! A version's *causal context* lists the other versions of the cell that it supersedes, and has two parts. `seen` has
-//! the dots that its writer had seen, and is sent to peers with the version. `absorbed_dots` has the dots of further
+//! the dots that its writer had seen, and is sent to peers with the version. `beaten_dots` has the dots of further
 //! versions that lost to it at this replica. The next write to the cell here lists both parts as seen.
 //!
 //! Example: nodes A and B write one key concurrently, and B's version wins. At node C, B's version then *absorbs* the
@@ -33,7 +33,7 @@ const CACHED_PROVENANCES_MAX: usize = 1_024;
 #[derive(Clone, Debug)]
 pub(super) struct Cell {
     /// The lower 32 bits of its Lamport counter and of its sequence number. The upper bits are in `provenance`.
-    low: (u32, u32),
+    low_halves: (u32, u32),
     pub(super) content: Content,
     provenance: Arc<Provenance>,
 }
@@ -87,12 +87,12 @@ struct Provenance {
     origin: Origin,
     epoch: Epoch,
     /// The upper 32 bits of the Lamport counter and of the sequence number.
-    high: (u32, u32),
+    high_halves: (u32, u32),
     /// The dots that the version's writer had seen.
     seen: Seen,
     /// The dots of further versions that lost to this one at this replica. The next write to the cell lists them as
     /// seen.
-    absorbed_dots: Seen,
+    beaten_dots: Seen,
 }
 
 /// A cache of the provenances without a causal context, by origin, epoch and high halves.
@@ -128,23 +128,23 @@ impl Provenances {
 impl Cell {
     /// Creates a version with its own provenance.
     pub(super) fn new(stamp: Stamp, seq: u64, content: Content, seen: Seen) -> Self {
-        Self::with_context(None, (stamp, seq), content, (seen, Seen::default()))
+        Self::with_causal_context(None, (stamp, seq), content, (seen, Seen::default()))
     }
 
     /// Creates a version with the given causal context. It shares the provenance of `other` if they are equal.
     #[inline]
-    pub(super) fn with_context(
+    pub(super) fn with_causal_context(
         other: Option<&Self>,
         (stamp, seq): (Stamp, u64),
         content: Content,
-        (seen, absorbed_dots): (Seen, Seen),
+        (seen, beaten_dots): (Seen, Seen),
     ) -> Self {
         let provenance = Provenance {
             origin: stamp.origin,
             epoch: stamp.epoch,
-            high: high_halves(stamp, seq),
+            high_halves: high_halves(stamp, seq),
             seen,
-            absorbed_dots,
+            beaten_dots,
         };
         let shared =
             other.map(|other| &other.provenance).filter(|other| ***other == provenance).cloned();
@@ -157,17 +157,17 @@ impl Cell {
         content: Content,
         provenance: Arc<Provenance>,
     ) -> Self {
-        Self { low: (stamp.lamport.0 as u32, seq as u32), content, provenance }
+        Self { low_halves: (stamp.lamport.0 as u32, seq as u32), content, provenance }
     }
 
     /// Whether `new` is a later version by the same writer that can share this version's provenance. Both must have an
     /// empty causal context.
     #[inline]
     pub(super) fn can_share_provenance_with(&self, new: &NewCell) -> bool {
-        let Provenance { origin, epoch, high, seen, absorbed_dots } = &*self.provenance;
+        let Provenance { origin, epoch, high_halves: high, seen, beaten_dots } = &*self.provenance;
         (*origin, *epoch, *high)
             == (new.stamp.origin, new.stamp.epoch, high_halves(new.stamp, new.seq))
-            && [seen, absorbed_dots, &new.seen].iter().all(|it| it.entries().is_empty())
+            && [seen, beaten_dots, &new.seen].iter().all(|it| it.entries().is_empty())
             && self.stamp() < new.stamp
             && self.seq() < new.seq
     }
@@ -193,7 +193,7 @@ impl Cell {
     }
 
     fn seq(&self) -> u64 {
-        let ((_, high), (_, low)) = (self.provenance.high, self.low);
+        let ((_, high), (_, low)) = (self.provenance.high_halves, self.low_halves);
         join_halves(high, low)
     }
 
@@ -202,7 +202,7 @@ impl Cell {
     }
 
     pub(super) fn stamp(&self) -> Stamp {
-        let ((high, _), (low, _)) = (self.provenance.high, self.low);
+        let ((high, _), (low, _)) = (self.provenance.high_halves, self.low_halves);
         Stamp {
             epoch: self.provenance.epoch,
             lamport: Lamport(join_halves(high, low)),
@@ -220,12 +220,12 @@ impl Cell {
     }
 
     /// Returns the dots of the further versions that lost to this one at this replica.
-    pub(super) fn absorbed_dots(&self) -> &Seen {
-        &self.provenance.absorbed_dots
+    pub(super) fn beaten_dots(&self) -> &Seen {
+        &self.provenance.beaten_dots
     }
 
-    pub(super) fn add_absorbed_dots(&mut self, absorbed_dots: &Seen) {
-        Arc::make_mut(&mut self.provenance).absorbed_dots.merge(absorbed_dots);
+    pub(super) fn add_beaten_dots(&mut self, beaten_dots: &Seen) {
+        Arc::make_mut(&mut self.provenance).beaten_dots.merge(beaten_dots);
     }
 
     /// Whether the cell has a value, as opposed to being a tombstone.
@@ -244,16 +244,16 @@ impl Cell {
         CellRef { stamp: self.stamp(), seq: self.seq(), value: self.content.value() }
     }
 
-    /// Returns both parts of the causal context: `seen` and `absorbed_dots`.
-    pub(super) fn context(&self) -> [&Seen; 2] {
-        [self.seen(), self.absorbed_dots()]
+    /// Returns both parts of the causal context: `seen` and `beaten_dots`.
+    pub(super) fn causal_context(&self) -> [&Seen; 2] {
+        [self.seen(), self.beaten_dots()]
     }
 
     /// Returns the stamp that a later `SET`, `DEL` or end marker (the record that a key has expired) must exceed to
     /// supersede this cell. That is normally the cell's own stamp. For a count, it is the stamp of the first increment
     /// that the count includes.
     pub(super) fn start_stamp(&self, role: Role) -> Stamp {
-        role::floor(role, self.stamp(), &self.content)
+        role::superseding_threshold(role, self.stamp(), &self.content)
     }
 
     /// Compares this stored version with the arriving version `new`. Returns `None` if `new` wins, and leaves it to the
@@ -283,7 +283,7 @@ impl Cell {
     /// is the cell's owner.
     pub(super) fn wins_over(&self, other: &Self, role: Role, field: &[u8]) -> bool {
         let owner = match role {
-            Role::Set => role::member(field).map(|(_, owner)| owner),
+            Role::Set => role::split_set_field(field).map(|(_, owner)| owner),
             _ => None,
         };
         match owner {
@@ -320,7 +320,7 @@ impl Cell {
     /// Called when this version replaces `other`. Returns `other` as the loser of a conflict, unless the writer of this
     /// version had seen it. `late` has the dots of this replica's late writes, if it has any.
     #[inline]
-    pub(super) fn concurrent_loser(
+    pub(super) fn conflict_with(
         &self,
         other: &Self,
         late: Option<&VersionVector>,
@@ -331,23 +331,22 @@ impl Cell {
         (!self.has_seen(other, is_late)).then(loser)
     }
 
-    /// Adds the superseded version `other`, and its causal context, to this cell's `absorbed_dots`.
+    /// Adds the superseded version `other`, and its causal context, to this cell's `beaten_dots`.
     pub(super) fn absorb(&mut self, other: &Self) {
         let is_unseen = |dot: &Dot| dot.origin != self.origin() && !self.seen().contains(*dot);
         let dot = other.dot();
-        let mut other_context =
-            other.seen().entries().iter().chain(other.absorbed_dots().entries());
+        let mut other_context = other.seen().entries().iter().chain(other.beaten_dots().entries());
         // Keep sharing the provenance if there is nothing to add.
         if !is_unseen(&dot) && !other_context.any(is_unseen) {
             return;
         }
         let own_dot = self.dot();
-        let Provenance { seen, absorbed_dots, .. } = Arc::make_mut(&mut self.provenance);
-        absorbed_dots.insert(dot);
-        absorbed_dots.merge(other.seen());
-        absorbed_dots.merge(other.absorbed_dots());
+        let Provenance { seen, beaten_dots, .. } = Arc::make_mut(&mut self.provenance);
+        beaten_dots.insert(dot);
+        beaten_dots.merge(other.seen());
+        beaten_dots.merge(other.beaten_dots());
         // Remove the dots that are redundant: those of this version's own origin, and those that `seen` already has.
-        absorbed_dots.forget(own_dot, seen);
+        beaten_dots.forget(own_dot, seen);
     }
 
     /// Absorbs a version that arrives now and loses to this one. Returns this version's stamp if the two were
@@ -357,9 +356,9 @@ impl Cell {
         loser: &Self,
         causality: &LocalCausality,
     ) -> Option<Stamp> {
-        let concurrent = !self.has_seen(loser, || causality.has_missed(self, loser));
+        let is_concurrent = !self.has_seen(loser, || causality.writer_had_missed(self, loser));
         self.absorb(loser);
-        concurrent.then(|| self.stamp())
+        is_concurrent.then(|| self.stamp())
     }
 }
 

@@ -71,27 +71,27 @@ impl<'a> View<'a> {
     /// How many cells the key has besides its whole-key cell, tombstones included.
     pub(super) fn field_count(&self) -> usize {
         match self {
-            Self::Packed(record) => record.len() - usize::from(self.whole().is_some()),
+            Self::Packed(record) => record.len() - usize::from(self.whole_key_cell().is_some()),
             Self::Unpacked(_) => self.fields().map_or(0, |it| it.cells.len()),
         }
     }
 
     /// How many elements of a role are live.
     #[inline]
-    pub(super) fn live(&self, role: Role) -> usize {
+    pub(super) fn live_count(&self, role: Role) -> usize {
         match self {
-            Self::Packed(record) if record.header.role == role => record.header.live.into(),
-            _ => self.fields().map_or(0, |it| it.live(role)),
+            Self::Packed(record) if record.header.role == role => record.header.live_count.into(),
+            _ => self.fields().map_or(0, |it| it.live_count(role)),
         }
     }
 
     /// How many elements of any role are live.
     #[inline]
-    pub(super) fn live_elements(&self) -> usize {
+    pub(super) fn live_element_count(&self) -> usize {
         match self {
-            Self::Packed(record) => record.header.live.into(),
+            Self::Packed(record) => record.header.live_count.into(),
             Self::Unpacked(_) => {
-                self.fields().map_or(0, |it| it.live_total() - it.live(Role::Deadline))
+                self.fields().map_or(0, |it| it.live_cell_count() - it.live_count(Role::Deadline))
             }
         }
     }
@@ -101,7 +101,7 @@ impl<'a> View<'a> {
     pub(super) fn member_count(&self) -> usize {
         match self {
             Self::Packed(record) => {
-                self.live(Role::Set) - usize::from(record.header.duplicate_adds)
+                self.live_count(Role::Set) - usize::from(record.header.duplicate_adds)
             }
             Self::Unpacked(_) => self.fields().map_or(0, Fields::member_count),
         }
@@ -110,13 +110,13 @@ impl<'a> View<'a> {
     /// Whether a fold could shrink the key: it has counts from several origins, or several adds of one set member.
     #[inline]
     pub(super) fn is_foldable(&self) -> bool {
-        self.live(Role::Count) > 1 || self.live(Role::Set) > self.member_count()
+        self.live_count(Role::Count) > 1 || self.live_count(Role::Set) > self.member_count()
     }
 
     /// Whether the key has a value, even if its deadline has passed.
     #[inline]
     pub(super) fn is_live(&self) -> bool {
-        self.live_elements() > 0 || self.string().is_some()
+        self.live_element_count() > 0 || self.string().is_some()
     }
 
     /// Returns the sum of the hashes of the live cells, which is what the key adds to the store's fingerprint. `None`
@@ -131,18 +131,18 @@ impl<'a> View<'a> {
 
     /// Returns the whole-key cell.
     #[inline]
-    pub(super) fn whole(&self) -> Option<CellView<'a>> {
+    pub(super) fn whole_key_cell(&self) -> Option<CellView<'a>> {
         match self {
             // Among the controls, `Role::Other` selects the whole-key cell.
             Self::Packed(record) => record.control(Role::Other).map(CellView::Packed),
-            Self::Unpacked(entry) => Some(CellView::Unpacked(&[], entry.whole.as_ref()?)),
+            Self::Unpacked(entry) => Some(CellView::Unpacked(&[], entry.whole_key_cell.as_ref()?)),
         }
     }
 
     /// Returns the value of the whole-key cell.
     #[inline]
     pub(super) fn string(&self) -> Option<&'a [u8]> {
-        self.whole()?.value()
+        self.whole_key_cell()?.value()
     }
 
     /// When the key expires, in milliseconds since 1970.
@@ -151,8 +151,8 @@ impl<'a> View<'a> {
         let value = match self {
             Self::Packed(record) => record.control(Role::Deadline)?.value,
             Self::Unpacked(_) => {
-                let fields = self.fields().filter(|it| it.live(Role::Deadline) > 0)?;
-                fields.cells.get(&role::DEADLINE_NAME)?.content.value()
+                let fields = self.fields().filter(|it| it.live_count(Role::Deadline) > 0)?;
+                fields.cells.get(&role::DEADLINE_FIELD_BYTES)?.content.value()
             }
         };
         value.map(role::deadline)
@@ -163,31 +163,33 @@ impl<'a> View<'a> {
     pub(super) fn cell(&self, field: &[u8]) -> Option<CellView<'a>> {
         match self {
             Self::Packed(record) => {
-                Some(CellView::Packed(record.item(record.search(&SplitField::of(field)).ok()?)))
+                Some(CellView::Packed(record.cell_at(record.search(&SplitField::of(field)).ok()?)))
             }
-            Self::Unpacked(_) if field.is_empty() => self.whole(),
+            Self::Unpacked(_) if field.is_empty() => self.whole_key_cell(),
             Self::Unpacked(_) => {
                 let cells = &self.fields()?.cells;
                 let position = cells.position_of(field)?;
-                cells.at_place(position.place()).map(unpacked)
+                cells.at_index(position.cell_index()).map(unpacked)
             }
         }
     }
 
-    /// Returns the cell with this dot. `place` is the position that the store's dot index has for the cell. Only a
+    /// Returns the cell with this dot. `cell_index` is the position that the store's dot index has for the cell. Only a
     /// large key uses it.
     #[inline]
-    pub(super) fn find(&self, dot: Dot, place: u32) -> Option<CellView<'a>> {
+    pub(super) fn find_by_dot(&self, dot: Dot, cell_index: u32) -> Option<CellView<'a>> {
         match self {
-            Self::Packed(record) => Some(CellView::Packed(record.item(record.position(dot)?))),
-            Self::Unpacked(entry) => entry.find(dot, place).map(unpacked),
+            Self::Packed(record) => {
+                Some(CellView::Packed(record.cell_at(record.index_of_dot(dot)?)))
+            }
+            Self::Unpacked(entry) => entry.find_by_dot(dot, cell_index).map(unpacked),
         }
     }
 
     /// Iterates over all cells: the whole-key cell first, then the others in an order that may differ between replicas.
     pub(super) fn cells(&self) -> impl Iterator<Item = CellView<'a>> {
         match self {
-            Self::Packed(record) => Left(record.items().map(CellView::Packed)),
+            Self::Packed(record) => Left(record.iter_cells().map(CellView::Packed)),
             Self::Unpacked(entry) => Right(entry.cells().map(unpacked)),
         }
     }
@@ -204,7 +206,7 @@ impl<'a> View<'a> {
     /// The names and values of the live fields of a hash, or of the members of a set or sorted set. A set member
     /// appears once for each of its adds.
     #[inline]
-    pub(super) fn named(
+    pub(super) fn names_and_values(
         &self,
         role: Role,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> {
@@ -225,10 +227,10 @@ impl<'a> View<'a> {
     /// Iterates in order over an unpacked key's cells of one role. The result may include tombstones.
     fn unpacked_range(&self, role: Role) -> Range<'a> {
         let (from, to) = role.range();
-        let cells = self.fields().filter(|it| it.live(role) > 0).map(|fields| {
+        let cells = self.fields().filter(|it| it.live_count(role) > 0).map(|fields| {
             // A list can usually be read from its own order of elements. Everything else is a range of fields.
             let list_elements =
-                (role == Role::List).then(|| fields.cells.elements(fields.live(role)));
+                (role == Role::List).then(|| fields.cells.list_elements(fields.live_count(role)));
             let by_name = || fields.cells.range(Bound::Included(&from), Bound::Excluded(&to));
             list_elements.flatten().unwrap_or_else(by_name)
         });
@@ -278,24 +280,24 @@ impl<'a> View<'a> {
     /// the writer had seen from concurrent ones.
     ///
     /// It has the dots of the cells that the write competes with, and the contexts of those cells. A write that
-    /// supersedes the key's older cells (`covers_older_cells`), such as a `SET` or `DEL`, competes with all cells. Any
+    /// supersedes the key's older cells (`supersedes_older_cells`), such as a `SET` or `DEL`, competes with all cells. Any
     /// other competes with the stored cell of its field, and with the whole-key cell.
-    pub(super) fn seen(&self, field: &Field, origin: Origin) -> Seen {
+    pub(super) fn causal_context_for(&self, field: &Field, origin: Origin) -> Seen {
         let mut seen = Seen::default();
-        if role::covers_older_cells(field) {
-            self.cells().for_each(|cell| cell.add_to(&mut seen, origin));
+        if role::supersedes_older_cells(field) {
+            self.cells().for_each(|cell| cell.add_to_causal_context(&mut seen, origin));
         } else {
-            self.whole().inspect(|cell| cell.add_to(&mut seen, origin));
-            self.cell(field).inspect(|cell| cell.add_to(&mut seen, origin));
+            self.whole_key_cell().inspect(|cell| cell.add_to_causal_context(&mut seen, origin));
+            self.cell(field).inspect(|cell| cell.add_to_causal_context(&mut seen, origin));
         }
         if self.has_end_markers() {
             // The key has expired before, so record the latest expiry that the writer knows of. An end marker
             // supersedes older cells, but not those whose writer knew of its expiry. The write then has the same effect
             // at a replica that still has the marker as at one that has collected it.
             for (deadline, cell) in self.end_markers() {
-                let (writer_context, absorbed_dots) = cell.context();
+                let (writer_seen, beaten_dots) = cell.causal_context();
                 seen.insert_expired_until(
-                    deadline.max(writer_context.expired_until()).max(absorbed_dots.expired_until()),
+                    deadline.max(writer_seen.expired_until()).max(beaten_dots.expired_until()),
                 );
             }
         }
@@ -309,7 +311,7 @@ impl<'a> View<'a> {
 impl<'a> CellView<'a> {
     pub(super) fn field(&self) -> Field {
         match self {
-            Self::Packed(item) => item.name().field(),
+            Self::Packed(packed) => packed.split_field().field(),
             Self::Unpacked(field, _) => Field::new(field),
         }
     }
@@ -318,7 +320,7 @@ impl<'a> CellView<'a> {
     #[inline]
     pub(super) fn value(&self) -> Option<&'a [u8]> {
         match self {
-            Self::Packed(item) => item.value,
+            Self::Packed(packed) => packed.value,
             Self::Unpacked(_, cell) => cell.content.value(),
         }
     }
@@ -339,7 +341,7 @@ impl<'a> CellView<'a> {
     #[inline]
     pub(super) fn as_cell_ref(&self) -> CellRef<'a> {
         match self {
-            Self::Packed(item) => item.as_cell_ref(),
+            Self::Packed(packed) => packed.as_cell_ref(),
             Self::Unpacked(_, cell) => cell.as_cell_ref(),
         }
     }
@@ -352,24 +354,24 @@ impl<'a> CellView<'a> {
         self.as_cell_ref().dot()
     }
 
-    /// Returns both parts of the causal context: the dots that the cell's writer had seen, and the `absorbed_dots`.
+    /// Returns both parts of the causal context: the dots that the cell's writer had seen, and the `beaten_dots`.
     /// Those are the dots of further versions, which lost to this cell when this replica merged them.
     #[inline]
-    pub(super) fn context(&self) -> (Cow<'a, Seen>, Cow<'a, Seen>) {
+    pub(super) fn causal_context(&self) -> (Cow<'a, Seen>, Cow<'a, Seen>) {
         match self {
-            Self::Packed(item) => {
-                let (seen, absorbed_dots) = item.context();
-                (Cow::Owned(seen), Cow::Owned(absorbed_dots))
+            Self::Packed(packed) => {
+                let (seen, beaten_dots) = packed.causal_context();
+                (Cow::Owned(seen), Cow::Owned(beaten_dots))
             }
             Self::Unpacked(_, cell) => {
-                (Cow::Borrowed(cell.seen()), Cow::Borrowed(cell.absorbed_dots()))
+                (Cow::Borrowed(cell.seen()), Cow::Borrowed(cell.beaten_dots()))
             }
         }
     }
 
     pub(super) fn unpack(&self) -> Cell {
         match self {
-            Self::Packed(item) => item.unpack(None),
+            Self::Packed(packed) => packed.unpack(None),
             Self::Unpacked(_, cell) => Cell::clone(cell),
         }
     }
@@ -378,26 +380,26 @@ impl<'a> CellView<'a> {
     #[inline]
     pub(super) fn to_write(self, key: Key) -> CellWrite {
         let content = match self {
-            Self::Packed(item) => item.value.map_or(Content::Tombstone, Content::from),
+            Self::Packed(packed) => packed.value.map_or(Content::Tombstone, Content::from),
             Self::Unpacked(_, cell) => cell.content.clone(),
         };
-        let (seen, _) = self.context();
+        let (seen, _) = self.causal_context();
         CellWrite { key, field: self.field(), content, seen: seen.into_owned() }
     }
 
     /// Adds this version's causal context to `seen`, and also its dot unless `origin` wrote it.
     #[inline(always)]
-    fn add_to(&self, seen: &mut Seen, origin: Origin) {
+    fn add_to_causal_context(&self, seen: &mut Seen, origin: Origin) {
         let dot = match self {
-            Self::Packed(item) if !item.has_context() => item.as_cell_ref().dot(),
-            Self::Packed(item) => {
-                let (writer_context, absorbed_dots) = item.context();
-                seen.merge(&writer_context);
-                seen.merge(&absorbed_dots);
-                item.as_cell_ref().dot()
+            Self::Packed(packed) if !packed.has_causal_context() => packed.as_cell_ref().dot(),
+            Self::Packed(packed) => {
+                let (writer_seen, beaten_dots) = packed.causal_context();
+                seen.merge(&writer_seen);
+                seen.merge(&beaten_dots);
+                packed.as_cell_ref().dot()
             }
             Self::Unpacked(_, cell) => {
-                cell.context().into_iter().for_each(|it| seen.merge(it));
+                cell.causal_context().into_iter().for_each(|it| seen.merge(it));
                 cell.dot()
             }
         };

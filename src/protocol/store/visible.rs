@@ -103,10 +103,10 @@ impl<'a> Text<'a> {
 #[derive(Clone, Copy)]
 pub(in crate::protocol) struct VisibleKey<'a> {
     /// The key's cells, if the key is visible. Commands never see expired cells.
-    entry: Option<&'a View<'a>>,
+    view: Option<&'a View<'a>>,
     kind: Option<Kind>,
     /// The key's remaining cells, if it is not visible because it has expired or has no value.
-    leftover: Option<&'a View<'a>>,
+    invisible: Option<&'a View<'a>>,
 }
 
 impl View<'_> {
@@ -116,11 +116,11 @@ impl View<'_> {
         let has_string = self.string().is_some();
         if self.deadline().is_some_and(|deadline| deadline <= now.0) {
             return None;
-        } else if self.live_elements() == 0 {
+        } else if self.live_element_count() == 0 {
             return has_string.then_some(Text);
         }
         let has_live_cells =
-            |kind: &Kind| self.live(kind.role()) > 0 || *kind == Text && has_string;
+            |kind: &Kind| self.live_count(kind.role()) > 0 || *kind == Text && has_string;
         let mut live_kinds = KINDS.into_iter().filter(has_live_cells);
         // A packed key never has several types.
         match live_kinds.next() {
@@ -152,10 +152,10 @@ impl View<'_> {
 
 impl<'a> VisibleKey<'a> {
     #[inline]
-    pub(super) fn of(entry: Option<&'a View<'a>>, now: WallTime) -> Self {
-        let kind = entry.and_then(|entry| entry.kind(now));
-        let (entry, leftover) = if kind.is_some() { (entry, None) } else { (None, entry) };
-        Self { entry, kind, leftover }
+    pub(super) fn of(view: Option<&'a View<'a>>, now: WallTime) -> Self {
+        let kind = view.and_then(|entry| entry.kind(now));
+        let (view, invisible) = if kind.is_some() { (view, None) } else { (None, view) };
+        Self { view, kind, invisible }
     }
 
     /// Calls `read` with the key's value as a string.
@@ -175,8 +175,8 @@ impl<'a> VisibleKey<'a> {
 
     /// Returns the deadline of a key that is not visible. Either the deadline has passed, or it is the key's only live
     /// cell.
-    pub(in crate::protocol) fn leftover_deadline(&self) -> Option<WallTime> {
-        self.leftover?.deadline().map(WallTime)
+    pub(in crate::protocol) fn invisible_deadline(&self) -> Option<WallTime> {
+        self.invisible?.deadline().map(WallTime)
     }
 
     /// Returns the time to record in the *end marker* when a write recreates this expired key.
@@ -191,23 +191,23 @@ impl<'a> VisibleKey<'a> {
     /// just above the greatest `expired_until`, here to 121. Tombstones are ignored in this, because replicas collect
     /// them at different times.
     pub(in crate::protocol) fn end_marker_time(&self) -> WallTime {
-        let cells = self.leftover.into_iter().flat_map(View::cells).filter(CellView::is_live);
-        let known_until = cells.map(|cell| {
-            let (seen, _) = cell.context();
+        let cells = self.invisible.into_iter().flat_map(View::cells).filter(CellView::is_live);
+        let known_expiries = cells.map(|cell| {
+            let (seen, _) = cell.causal_context();
             seen.expired_until()
         });
-        let latest_known = known_until.max().filter(|known| known.0 > 0);
+        let latest_known = known_expiries.max().filter(|known| known.0 > 0);
         let after_known = latest_known.map(|known| WallTime(known.0.saturating_add(1)));
-        after_known.max(self.leftover_deadline()).unwrap_or_default()
+        after_known.max(self.invisible_deadline()).unwrap_or_default()
     }
 
     /// Returns the hash that `WATCH` compares, or 0 if the key is not visible. It changes whenever the visible cells
     /// do.
-    pub(in crate::protocol) fn version(&self) -> u64 {
-        let Some(entry) = self.entry else { return 0 };
+    pub(in crate::protocol) fn watch_hash(&self) -> u64 {
+        let Some(entry) = self.view else { return 0 };
         let add = |sum: u64, cell: CellView<'_>| sum.wrapping_add(cell.as_cell_ref().watch_hash());
         match entry.fields() {
-            Some(fields) => entry.whole().into_iter().fold(fields.cells.watch_hash(), add),
+            Some(fields) => entry.whole_key_cell().into_iter().fold(fields.cells.watch_hash(), add),
             None => entry.cells().fold(0, add),
         }
     }
@@ -223,7 +223,7 @@ impl<'a> VisibleKey<'a> {
             let is_short = |(name, value): (&[u8], &[u8])| {
                 name.len().max(value.len()) <= LISTPACK_VALUE_BYTES_MAX
             };
-            self.count_of(kind) <= count_max && self.named(kind).all(is_short)
+            self.live_count(kind) <= count_max && self.names_and_values(kind).all(is_short)
         };
         let is_integer = |text: &[u8]| number::integer(text).is_some();
         match self.kind {
@@ -251,20 +251,20 @@ impl<'a> VisibleKey<'a> {
 
     /// About how many bytes the key takes at this replica.
     pub(in crate::protocol) fn footprint(&self) -> usize {
-        self.entry.map_or(0, footprint::key)
+        self.view.map_or(0, footprint::key_bytes)
     }
 
     /// Returns an upper bound for the size of the live cells, which `MEMORY USAGE` reports to scripts and transactions
     /// in strong mode. A script may write that number into a key, so voters of all releases must compute the same one.
     /// It therefore allows a fixed overhead per cell, and does not use `footprint`, which differs between replicas.
-    pub(in crate::protocol) fn bytes_max(&self) -> usize {
+    pub(in crate::protocol) fn portable_memory_usage(&self) -> usize {
         const CELL_BYTES_EXTRA: usize = 216;
-        let cells = self.entry.into_iter().flat_map(View::cells);
+        let cells = self.view.into_iter().flat_map(View::cells);
         cells.filter_map(|cell| Some(CELL_BYTES_EXTRA + cell.content_bytes()?)).sum()
     }
 
     /// Returns the fields and values that `origin` must write to copy this key.
-    pub(in crate::protocol) fn copied(&self, origin: Origin) -> Vec<(Field, Vec<u8>)> {
+    pub(in crate::protocol) fn cells_for_copy(&self, origin: Origin) -> Vec<(Field, Vec<u8>)> {
         let Some(kind) = self.kind else { return Vec::new() };
         match kind {
             Kind::Text => {
@@ -276,7 +276,7 @@ impl<'a> VisibleKey<'a> {
                 members.map(|member| (role::set_field(member, origin), Vec::new())).collect()
             }
             Kind::Hash | Kind::List | Kind::Sorted | Kind::Other => {
-                let cells = self.entry.into_iter().flat_map(|entry| entry.elements(kind.role()));
+                let cells = self.view.into_iter().flat_map(|entry| entry.elements(kind.role()));
                 cells.filter_map(|cell| Some((cell.field(), cell.value()?.to_vec()))).collect()
             }
         }
@@ -284,51 +284,52 @@ impl<'a> VisibleKey<'a> {
 
     /// Returns when the key expires, in milliseconds since 1970.
     pub(in crate::protocol) fn deadline(&self) -> Option<u64> {
-        self.entry?.deadline()
+        self.view?.deadline()
     }
 
     /// Returns the string or, for a counter, the total of the base string and all counts.
     pub(in crate::protocol) fn text(&self) -> Option<Cow<'a, [u8]>> {
-        match self.sum() {
-            Some(sum) => Some(Cow::Owned(number::clamp_counter(sum).to_string().into_bytes())),
-            None => self.entry?.string().map(Cow::Borrowed),
+        match self.counter_total() {
+            Some(total) => Some(Cow::Owned(number::clamp_counter(total).to_string().into_bytes())),
+            None => self.view?.string().map(Cow::Borrowed),
         }
     }
 
     /// Returns the total of the base string and all counts, or `None` if there are no counts. Concurrent increments may
     /// take it beyond the range that clients see.
-    pub(in crate::protocol) fn sum(&self) -> Option<i128> {
-        let entry = self.entry.filter(|it| it.live(Role::Count) > 0)?;
+    pub(in crate::protocol) fn counter_total(&self) -> Option<i128> {
+        let entry = self.view.filter(|it| it.live_count(Role::Count) > 0)?;
         // If a concurrent write has set a non-numeric string, only the counts are visible.
         let base = entry.string().and_then(number::integer).unwrap_or(0);
         let counts = entry.elements(Role::Count).filter_map(|cell| cell.value());
         Some(
-            counts.map(|value| i128::from(role::count_sum(value))).sum::<i128>() + i128::from(base),
+            counts.map(|value| i128::from(role::count_total(value))).sum::<i128>()
+                + i128::from(base),
         )
     }
 
     /// Returns an origin's count: the sum of its increments, and the stamp at which that count started
     /// (`role::count_start`).
-    pub(in crate::protocol) fn count(&self, origin: Origin) -> Option<(i64, Stamp)> {
-        let (value, stamp) = self.cell(&role::count_name(origin))?;
-        Some((role::count_sum(value), role::count_start(value, stamp)))
+    pub(in crate::protocol) fn count_of_origin(&self, origin: Origin) -> Option<(i64, Stamp)> {
+        let (value, stamp) = self.cell(&role::count_field_bytes(origin))?;
+        Some((role::count_total(value), role::count_start(value, stamp)))
     }
 
     /// The value of the live cell with this field, in a key of any type: for example a hash field's value, the bytes of
     /// a score, or a part of a stream.
     pub(in crate::protocol) fn value(&self, field: &[u8]) -> Option<&'a [u8]> {
-        self.entry?.cell(field)?.value()
+        self.view?.cell(field)?.value()
     }
 
     /// The value and stamp of a visible cell, which may be the whole key's.
     pub(in crate::protocol) fn cell(&self, field: &[u8]) -> Option<(&'a [u8], Stamp)> {
-        let cell = self.entry?.cell(field)?.as_cell_ref();
+        let cell = self.view?.cell(field)?.as_cell_ref();
         Some((cell.value?, cell.stamp))
     }
 
     /// The dot of a visible cell.
     pub(in crate::protocol) fn dot(&self, field: &[u8]) -> Option<Dot> {
-        self.entry?.cell(field).filter(CellView::is_live).map(|cell| cell.dot())
+        self.view?.cell(field).filter(CellView::is_live).map(|cell| cell.dot())
     }
 
     /// Returns the dot of the orphan from which the visible cell at `field` was copied, if any.
@@ -338,14 +339,14 @@ impl<'a> VisibleKey<'a> {
     /// context.
     pub(in crate::protocol) fn source_orphan(&self, field: &[u8]) -> Option<Dot> {
         let is_logged = |cell: &CellView<'_>| cell.is_live() && cell.stamp().epoch.is_strong();
-        let (seen, _) = self.entry?.cell(field).filter(is_logged)?.context();
+        let (seen, _) = self.view?.cell(field).filter(is_logged)?.causal_context();
         seen.iter().next()
     }
 
     /// Whether the counter already includes the increment with this dot. That is so if the count of the dot's origin
     /// was written by that increment or a later one, or by a writer that had seen one of those.
     pub(in crate::protocol) fn has_counted(&self, dot: Dot) -> bool {
-        let count = self.entry.and_then(|entry| entry.cell(&role::count_field(dot.origin)));
+        let count = self.view.and_then(|entry| entry.cell(&role::count_field(dot.origin)));
         count.is_some_and(|cell| {
             cell.is_live() && cell.unpack().latest_seq_of(dot.origin) >= dot.seq
         })
@@ -356,46 +357,50 @@ impl<'a> VisibleKey<'a> {
     pub(in crate::protocol) fn cells(
         &self,
     ) -> impl Iterator<Item = (Field, &'a [u8], Stamp)> + use<'a> {
-        let cells = self.entry.into_iter().flat_map(View::cells);
+        let cells = self.view.into_iter().flat_map(View::cells);
         cells.filter_map(|cell| Some((cell.field(), cell.value()?, cell.stamp())))
     }
 
     /// Whether the cell of this name has a value.
-    pub(in crate::protocol) fn has(&self, name: &[u8]) -> bool {
-        self.value(name).is_some()
+    pub(in crate::protocol) fn has_field(&self, field: &[u8]) -> bool {
+        self.value(field).is_some()
     }
 
     /// Returns the number of hash fields, list elements or sorted-set members. For a set it counts cells, and a member
     /// has one for each origin that added it.
-    pub(in crate::protocol) fn count_of(&self, kind: Kind) -> usize {
-        self.entry.map_or(0, |entry| entry.live(kind.role()))
+    pub(in crate::protocol) fn live_count(&self, kind: Kind) -> usize {
+        self.view.map_or(0, |entry| entry.live_count(kind.role()))
     }
 
     /// The names and values of a hash, set or sorted set, in the order of the names. A set member appears once for each
     /// add.
-    pub(in crate::protocol) fn named(
+    pub(in crate::protocol) fn names_and_values(
         &self,
         kind: Kind,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        self.entry.map_or(Right(std::iter::empty()), |entry| Left(entry.named(kind.role())))
+        self.view
+            .map_or(Right(std::iter::empty()), |entry| Left(entry.names_and_values(kind.role())))
     }
 
     /// The members of a set, each once.
     pub(in crate::protocol) fn members(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         // The adds of one member are adjacent, so skip repetitions.
         let mut last = None;
-        let members = self.named(Kind::Set).map(|(member, _)| member);
+        let members = self.names_and_values(Kind::Set).map(|(member, _)| member);
         members.filter(move |member| last.replace(*member) != Some(*member))
     }
 
     /// How many members a set has.
     pub(in crate::protocol) fn set_size(&self) -> usize {
-        self.entry.map_or(0, View::member_count)
+        self.view.map_or(0, View::member_count)
     }
 
     /// The fields and dots of a set member's live adds. The member is given by the [prefix](role::set_prefix) that the
     /// fields of all its adds have in common.
-    pub(in crate::protocol) fn adds(&self, prefix: &[u8]) -> impl Iterator<Item = (Field, Dot)> {
+    pub(in crate::protocol) fn add_dots(
+        &self,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = (Field, Dot)> {
         self.live_adds(prefix).map(|cell| (cell.field(), cell.dot()))
     }
 
@@ -406,13 +411,14 @@ impl<'a> VisibleKey<'a> {
 
     #[inline]
     fn live_adds(&self, prefix: &[u8]) -> impl Iterator<Item = CellView<'a>> {
-        match self.entry {
+        match self.view {
             Some(View::Packed(record)) => {
-                Left(record.adds(role::member_of_prefix(prefix)).map(CellView::Packed))
+                Left(record.live_adds(role::member_of_prefix(prefix)).map(CellView::Packed))
             }
             entry => {
-                let adds = entry.and_then(View::fields).into_iter().flat_map(|it| it.adds(prefix));
-                Right(adds.map(|(field, cell)| CellView::Unpacked(field, cell)))
+                let cells =
+                    entry.and_then(View::fields).into_iter().flat_map(|it| it.live_adds(prefix));
+                Right(cells.map(|(field, cell)| CellView::Unpacked(field, cell)))
             }
         }
     }
@@ -420,7 +426,7 @@ impl<'a> VisibleKey<'a> {
     /// Returns the members of a key of type `kind` in the order `by`, or `None` if the key has another type. Any hash,
     /// set or sorted set can be ordered by the hashes of its members' names, and a sorted set also by score.
     pub(in crate::protocol) fn ordered(&self, kind: Kind, by: Order) -> Option<Ordered<'a>> {
-        Some(Ordered::new(self.entry.filter(|_| self.kind == Some(kind))?, by, kind.role()))
+        Some(Ordered::new(self.view.filter(|_| self.kind == Some(kind))?, by, kind.role()))
     }
 
     /// The fields and values of a stream's cells, for the fields from `from` to `to`, inclusive.
@@ -429,10 +435,10 @@ impl<'a> VisibleKey<'a> {
         from: &[u8],
         to: &[u8],
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        if let Some(View::Packed(record)) = self.entry {
+        if let Some(View::Packed(record)) = self.view {
             return Left(record.stream_range(from, to).filter_map(|it| Some((it.stem, it.value?))));
         }
-        let fields = self.entry.and_then(View::fields).filter(|_| from <= to);
+        let fields = self.view.and_then(View::fields).filter(|_| from <= to);
         let cells = fields.map(|it| it.cells.range(Bound::Included(from), Bound::Included(to)));
         Right(
             cells
@@ -442,32 +448,35 @@ impl<'a> VisibleKey<'a> {
     }
 
     /// Whether the key holds a string, or elements of another type than `kind`, even hidden ones.
-    pub(in crate::protocol) fn has_other_than(&self, kind: Kind) -> bool {
-        self.entry
-            .is_some_and(|it| it.string().is_some() || it.live_elements() > it.live(kind.role()))
+    pub(in crate::protocol) fn has_other_type_than(&self, kind: Kind) -> bool {
+        self.view.is_some_and(|it| {
+            it.string().is_some() || it.live_element_count() > it.live_count(kind.role())
+        })
     }
 
     /// Whether the key holds a part of a stream that was written after `stamp`.
     pub(in crate::protocol) fn has_stream_after(&self, stamp: Stamp) -> bool {
-        self.count_of(Kind::Other) > 0
-            && self.entry.and_then(|it| it.greatest_stamp(Kind::Other)) > Some(stamp)
+        self.live_count(Kind::Other) > 0
+            && self.view.and_then(|it| it.greatest_stamp(Kind::Other)) > Some(stamp)
     }
 
     /// Iterates over a list's elements in order, without the elements of other types. Skipping from either end is
     /// cheap.
-    pub(in crate::protocol) fn elements(
+    pub(in crate::protocol) fn list_elements(
         &self,
     ) -> impl DoubleEndedIterator<Item = (ListPosition, &'a [u8])> + use<'a> {
-        if let Some(View::Packed(record)) = self.entry {
-            let element =
-                |it: PackedCell<'a>| (it.name().list_position(), it.value.unwrap_or_default());
+        if let Some(View::Packed(record)) = self.view {
+            let element = |it: PackedCell<'a>| {
+                (it.split_field().list_position(), it.value.unwrap_or_default())
+            };
             return Left(Left(SkippingMap(record.iter_live(Role::List), element)));
         }
-        let fields = self.entry.and_then(View::fields);
+        let fields = self.view.and_then(View::fields);
         // `Ok` iterates over exactly the live elements, and can skip cheaply. That is not possible for a small key that
         // also has tombstones or other cells. `Err` then has all its cells, which are filtered one by one.
-        let elements = fields
-            .map(|fields| fields.cells.elements(fields.live(Role::List)).ok_or(&fields.cells));
+        let elements = fields.map(|fields| {
+            fields.cells.list_elements(fields.live_count(Role::List)).ok_or(&fields.cells)
+        });
         match elements.transpose() {
             Ok(live) => Left(Right(SkippingMap(live.unwrap_or_default(), |cell| {
                 decode_element(cell).expect("these are live elements")
@@ -486,7 +495,7 @@ struct SkippingMap<I, F>(I, F);
 fn decode_element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(ListPosition, &'a [u8])> {
     let value = cell.content.value()?;
     let is_element = Role::of(field) == Role::List;
-    Some((role::place(field).filter(|_| is_element)?, value))
+    Some((role::list_position(field).filter(|_| is_element)?, value))
 }
 
 impl<T, I: Iterator, F: Fn(I::Item) -> T> Iterator for SkippingMap<I, F> {

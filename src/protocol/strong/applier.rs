@@ -23,8 +23,8 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::late::LateBatch;
-use crate::protocol::strong::log::{Action, Log};
-use crate::protocol::strong::requests::{Lease, Requester, Requests};
+use crate::protocol::strong::log::{DecodedCall, Log};
+use crate::protocol::strong::requests::{Requester, Requests, TtlStartCheck};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::hard_state::HardState;
@@ -50,12 +50,12 @@ impl Applier<'_> {
     /// from which its relative TTLs count.
     ///
     /// Returns `None` if the entry is void, because its `epoch` has ended. An entry with a header is also void if its
-    /// proposer's term has ended, or if the log's time was set back after it was proposed. `rewinds` is how often that
+    /// proposer's term has ended, or if the log's time was set back after it was proposed. `rewinds_at_proposal` is how often that
     /// time had been set back at the proposal.
     pub(crate) fn admit_entry(
         &mut self,
         epoch: Epoch,
-        rewinds: u32,
+        rewinds_at_proposal: u32,
         header: Option<Header>,
     ) -> Option<WallTime> {
         let ledger = &self.hard_state.ledger;
@@ -66,7 +66,7 @@ impl Applier<'_> {
             // Headers exist from wire level 28. A start of 0 makes the TTLs count from the log's time.
             return Some(WallTime(0));
         };
-        if rewinds != ledger.rewinds || self.raise_cutoff_or_void(proposer).is_some() {
+        if rewinds_at_proposal != ledger.rewinds || self.raise_cutoff_or_void(proposer).is_some() {
             return None;
         }
         for cutoff in cutoffs {
@@ -101,40 +101,43 @@ impl Applier<'_> {
     }
 
     /// Applies the calls of one entry. `proposer_incarnation` is the random id that the proposing voter drew at its
-    /// start, and `number` is that voter's number for the entry. `ttl_start` is the result of [`Self::admit_entry`], so
-    /// `None` means that the entry is void. `actions` are the decoded `calls`.
+    /// start, and `entry_number` is that voter's number for the entry. `ttl_start` is the result of [`Self::admit_entry`], so
+    /// `None` means that the entry is void. `decoded_calls` are the decoded `calls`.
     ///
     /// If this voter has proposed the entry, returns the calls that it must submit again: all of them if the entry is
     /// void, and otherwise those for which the slot had no room.
     pub(crate) fn apply_calls(
         &mut self,
         proposer_incarnation: u64,
-        number: u64,
+        entry_number: u64,
         ttl_start: Option<WallTime>,
         calls: Vec<CallRef<'_>>,
-        actions: &mut [Action<'_>],
+        decoded_calls: &mut [DecodedCall<'_>],
     ) -> Vec<(Requester, Call)> {
         let is_own_entry = Some(proposer_incarnation) == self.log.incarnation();
-        let count = calls.len();
-        // Requesters wait here only for this voter's own entries, and only until it gives an entry up. A `Lease` is the
+        let call_count = calls.len();
+        // Requesters wait here only for this voter's own entries, and only until it gives an entry up. A `TtlStartCheck` is the
         // time from which the entry's TTLs count. The voters' clocks must confirm it before a call that has set a TTL
         // is answered (`requests::leases`).
-        let (requesters, lease) =
-            if is_own_entry { self.requests.remove_proposed(number) } else { Default::default() };
+        let (requesters, ttl_check) = if is_own_entry {
+            self.requests.remove_proposed(entry_number)
+        } else {
+            Default::default()
+        };
         let (mut requesters, now) = (requesters.into_iter(), self.writer.state.now());
-        let mut cached_outcomes = Vec::with_capacity(if is_own_entry { 0 } else { count });
+        let mut cached_outcomes = Vec::with_capacity(if is_own_entry { 0 } else { call_count });
         if ttl_start.is_none() && !is_own_entry {
-            cached_outcomes.resize(count, Outcome::failed(Refusal::Busy));
+            cached_outcomes.resize(call_count, Outcome::failed(Refusal::Busy));
         }
-        let (mut calls, mut actions) = (calls.into_iter(), actions.iter_mut());
+        let (mut calls, mut decoded_calls) = (calls.into_iter(), decoded_calls.iter_mut());
         while let Some(ttl_start) = ttl_start
             && self.log.has_room_in_slot()
         {
-            let calls_done = count - calls.len();
+            let calls_done = call_count - calls.len();
             if calls_done.is_multiple_of(GROUP) {
-                self.prefetch(actions.as_slice(), GROUP.min(calls.len()));
+                self.prefetch(decoded_calls.as_slice(), GROUP.min(calls.len()));
             }
-            let Some((call, action)) = calls.next().zip(actions.next()) else { break };
+            let Some((call, decoded_call)) = calls.next().zip(decoded_calls.next()) else { break };
             let requester = requesters.next();
             // Skip a void call, and tell its requester that it was not applied, so that it can be sent again. That
             // would be wrong if its ticket is spent, because an earlier copy may have been applied. Such a call
@@ -144,9 +147,9 @@ impl Applier<'_> {
                 && !self.is_ticket_spent(&call)
             {
                 match requester {
-                    Some(requester) => self.requests.return_void(
+                    Some(requester) => self.requests.return_ignored_call(
                         requester,
-                        action.standalone_call(call),
+                        decoded_call.standalone_call(call),
                         current_author,
                     ),
                     None if is_own_entry => {}
@@ -156,17 +159,15 @@ impl Applier<'_> {
             }
             let needs_reply = requester.is_some();
             let (outcome, applied_ttl_start) =
-                self.apply_admitted(&call, action, ttl_start, needs_reply);
+                self.apply_or_replay(&call, decoded_call, ttl_start, needs_reply);
             match requester {
                 Some(requester) => {
                     // Confirm the start that this call's TTL really has. If that is before the entry's start, the call
                     // is a repeat, and an earlier copy has set the TTL.
-                    let lease = lease.zip(applied_ttl_start).map(|(entry_lease, start)| Lease {
-                        start,
-                        is_repeat: start < entry_lease.start,
-                        ..entry_lease
+                    let ttl_check = ttl_check.zip(applied_ttl_start).map(|(entry_check, start)| {
+                        TtlStartCheck { start, is_repeat: start < entry_check.start, ..entry_check }
                     });
-                    self.requests.answer_applied(now, requester, outcome, lease)
+                    self.requests.answer_applied(now, requester, outcome, ttl_check)
                 }
                 None if is_own_entry => {}
                 // An earlier copy of the call has set the TTL, which therefore started before this entry's TTLs. If the
@@ -178,39 +179,44 @@ impl Applier<'_> {
                 None => cached_outcomes.push(outcome),
             }
         }
-        if count > 0 && cached_outcomes.len() == count {
-            self.log.outcomes.keep(proposer_incarnation, number, cached_outcomes);
+        if call_count > 0 && cached_outcomes.len() == call_count {
+            self.log.outcome_cache.insert(proposer_incarnation, entry_number, cached_outcomes);
         }
         requesters
-            .zip(calls.zip(actions).map(|(call, action)| action.standalone_call(call)))
+            .zip(
+                calls
+                    .zip(decoded_calls)
+                    .map(|(call, decoded_call)| decoded_call.standalone_call(call)),
+            )
             .collect()
     }
 
-    /// Prefetches the first key of each of the next `count` actions.
-    fn prefetch(&self, actions: &[Action<'_>], count: usize) {
-        let keys = actions.iter().take(count).filter_map(|action| match action {
-            Action::Operate(task) => task.first_key(),
-            _ => None,
-        });
+    /// Prefetches the first key of each of the next `call_count` actions.
+    fn prefetch(&self, decoded_calls: &[DecodedCall<'_>], call_count: usize) {
+        let keys =
+            decoded_calls.iter().take(call_count).filter_map(|decoded_call| match decoded_call {
+                DecodedCall::Task(task) => task.first_key(),
+                _ => None,
+            });
         self.writer.state.store().prefetch_keys(keys);
     }
 
     /// Applies a call that is not void, or that is void but has a spent ticket. Its relative TTLs count from
     /// `ttl_start`. Returns the outcome and, if this call or an earlier copy of it has set a relative TTL, the time
     /// from which that counts.
-    fn apply_admitted(
+    fn apply_or_replay(
         &mut self,
         call: &CallRef<'_>,
-        action: &mut Action<'_>,
+        decoded_call: &mut DecodedCall<'_>,
         ttl_start: WallTime,
         needs_reply: bool,
     ) -> (Outcome, Option<WallTime>) {
-        if let Action::Operate(task) = action {
+        if let DecodedCall::Task(task) = decoded_call {
             task.context.ttl_start = ttl_start;
         }
         match call.ticket {
-            Some(ticket) => self.apply_once(ticket, action, call.moment),
-            None => self.apply_call(action, call.moment, needs_reply),
+            Some(ticket) => self.apply_once(ticket, decoded_call, call.moment),
+            None => self.apply_call(decoded_call, call.moment, needs_reply),
         }
     }
 
@@ -219,7 +225,7 @@ impl Applier<'_> {
     fn apply_once(
         &mut self,
         ticket: Ticket,
-        action: &mut Action<'_>,
+        decoded_call: &mut DecodedCall<'_>,
         moment: Moment,
     ) -> (Outcome, Option<WallTime>) {
         let Ledger { opened: strong_epoch, slot, .. } = &mut self.hard_state.ledger;
@@ -227,19 +233,19 @@ impl Applier<'_> {
             return (Outcome::failed(Refusal::Busy), None);
         };
         if !strong_epoch.extension.sessions.redeem(ticket, *slot) {
-            return self.requests.replies.cached_reply(ticket);
+            return self.requests.reply_cache.cached_reply(ticket);
         }
         let needs_reply = true;
-        let (outcome, start) = self.apply_call(action, moment, needs_reply);
-        self.requests.replies.keep(ticket, &outcome, start);
-        (outcome, start)
+        let (outcome, ttl_start) = self.apply_call(decoded_call, moment, needs_reply);
+        self.requests.reply_cache.keep(ticket, &outcome, ttl_start);
+        (outcome, ttl_start)
     }
 
     /// Executes a call. Returns its outcome and, if it has set a relative TTL, the time from which that counts. A read
     /// advances the log's time at every voter, but is executed only if `needs_reply` is set.
     fn apply_call(
         &mut self,
-        action: &mut Action<'_>,
+        decoded_call: &mut DecodedCall<'_>,
         moment: Moment,
         needs_reply: bool,
     ) -> (Outcome, Option<WallTime>) {
@@ -248,10 +254,10 @@ impl Applier<'_> {
         else {
             return (Outcome::answered(Refused::Syntax.into()), None);
         };
-        match action {
-            Action::Restore(batch) => (self.apply_restore(batch), None),
-            Action::Merge(batch) => (Outcome::answered(self.apply_late(batch)), None),
-            Action::Operate(task) if needs_reply || task.step.is_write() => {
+        match decoded_call {
+            DecodedCall::Restore(batch) => (self.apply_restore(batch), None),
+            DecodedCall::LateWrites(batch) => (Outcome::answered(self.apply_late(batch)), None),
+            DecodedCall::Task(task) if needs_reply || task.step.is_write() => {
                 // The task runs with at least the wire level at which this strong epoch began.
                 let strong_epoch = self.hard_state.ledger.opened.as_ref();
                 task.raise_level(
@@ -266,11 +272,11 @@ impl Applier<'_> {
                 // return the proposed start. The log's time lags the real time, so it may be too early as well. It is
                 // nearer to the clocks, though, so the gap would pass as clock skew, and the pause would go unnoticed.
                 let proposed_start = Some(task.context.ttl_start).filter(|start| start.0 > 0);
-                let start = sets_ttl.then(|| proposed_start.unwrap_or(moment.wall));
-                (outcome.with(self.write_log(cells)), start)
+                let ttl_start = sets_ttl.then(|| proposed_start.unwrap_or(moment.wall));
+                (outcome.with_writes(self.write_as_log(cells)), ttl_start)
             }
             // A read that nobody waits for at this voter.
-            Action::Operate(_) => (Outcome::failed(Refusal::Unknown), None),
+            DecodedCall::Task(_) => (Outcome::failed(Refusal::Unknown), None),
         }
     }
 
@@ -295,25 +301,25 @@ impl Applier<'_> {
             self.writer.merge(write, self.output);
         }
         if self.writer.state.has_journal() {
-            self.writer.state.reserve_stamps(self.output);
+            self.writer.state.reserve_lamport_counters(self.output);
         }
         Answer::Ok
     }
 
     /// Applies a decided batch of a restore, one key at a time.
     fn apply_restore(&mut self, batch: &RestoreBatch) -> Outcome {
-        let (mut counts, mut written) = (Restored::default(), None);
-        for cells in batch.keys() {
-            if let Some(cells) = batch.restore(
+        let (mut counts, mut last_write) = (Restored::default(), None);
+        for cells in batch.cells_by_key() {
+            if let Some(cells) = batch.cells_to_write(
                 cells,
                 self.writer.state.store(),
                 &self.hard_state.ledger,
                 &mut counts,
             ) {
-                written = self.write_log(cells);
+                last_write = self.write_as_log(cells);
             }
         }
-        Outcome::answered(RestoreBatch::answer(&counts)).with(written)
+        Outcome::answered(RestoreBatch::encode_answer(&counts)).with_writes(last_write)
     }
 
     /// Sets the log's time back, and writes the deletes and adjusted deadlines that this requires.
@@ -324,7 +330,7 @@ impl Applier<'_> {
             return;
         };
         for cell in cells {
-            self.write_log([cell]);
+            self.write_as_log([cell]);
         }
         self.writer.state.notify(notice);
     }
@@ -338,7 +344,7 @@ impl Applier<'_> {
         // An asynchronous flush hides keys at once and deletes them later. Delete the remaining ones now: in eventual
         // mode, such a delete could undo another node's new write to the key.
         for cells in flush::remainder(self.writer.state.store(), self.hard_state.ledger.wall) {
-            self.write_log(cells);
+            self.write_as_log(cells);
         }
         self.hard_state.ledger.epoch = epoch;
         true
@@ -346,25 +352,25 @@ impl Applier<'_> {
 
     /// Writes cells under the log's origin, split into several writes if they exceed the size limit. Returns the id of
     /// the last write.
-    pub(crate) fn write_log(
+    pub(crate) fn write_as_log(
         &mut self,
         cells: impl IntoIterator<Item = CellWrite>,
     ) -> Option<Written> {
-        let mut written = None;
+        let mut last_write = None;
         let mut cells = cells.into_iter().peekable();
         // The guard keeps lock-free readers from seeing only some of the cells.
         let _multi_cell_write = (cells.size_hint().0 > 1)
             .then(|| self.writer.state.store().reader().begin_multi_cell_write());
         while let Some(write) = self.log.next_write(self.writer.state, self.hard_state, &mut cells)
         {
-            written = Some(self.writer.state.write_id(write.stamp, write.last_dot()));
+            last_write = Some(self.writer.state.write_id(write.stamp, write.last_dot()));
             self.push_to_non_voters(&write);
             self.writer.merge(write, self.output);
         }
-        if written.is_some() && self.writer.state.has_journal() {
-            self.writer.state.reserve_stamps(self.output);
+        if last_write.is_some() && self.writer.state.has_journal() {
+            self.writer.state.reserve_lamport_counters(self.output);
         }
-        written
+        last_write
     }
 
     /// Pushes a write of the log to the non-voters, if this voter is the primary.

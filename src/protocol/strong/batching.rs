@@ -46,11 +46,11 @@ const CLIENT_WAIT_TIME: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(super) struct Batching {
     /// The slot in flight, and when it began.
-    slot: Option<(u64, Time)>,
+    slot_in_flight: Option<(u64, Time)>,
     /// When the previous slot was decided.
     last_decided_at: Option<Time>,
     /// Whether the previous slot took `DELAY_MAX` or longer.
-    was_slow: bool,
+    was_last_slot_slow: bool,
     back_to_back_slots: u32,
     /// The backups of the latest slot, and briefly those of earlier slots.
     backups: BTreeMap<NodeId, Backup>,
@@ -63,18 +63,23 @@ struct Backup {
     last_replied_slot: Option<u64>,
     clients_wait_until: Time,
     /// The delayed request for the slot in flight, and when it is due.
-    request: Option<(Time, StrongMessage)>,
+    delayed_request: Option<(Time, StrongMessage)>,
     /// The delayed decisions, and when each is due.
-    decisions: Vec<(Time, StrongMessage)>,
+    delayed_decisions: Vec<(Time, StrongMessage)>,
 }
 
 impl Backup {
     /// When the first delayed message for this backup is due.
     fn deadline(&self) -> Option<Time> {
-        self.decisions.first().into_iter().chain(&self.request).map(|(due, _)| *due).min()
+        self.delayed_decisions
+            .first()
+            .into_iter()
+            .chain(&self.delayed_request)
+            .map(|(due, _)| *due)
+            .min()
     }
 
-    /// Whether this backup's reply helped to decide the slot before `slot`.
+    /// Whether this backup's reply helped to decide the slot before `slot_in_flight`.
     fn is_in_quorum(&self, slot: u64) -> bool {
         self.last_replied_slot == slot.checked_sub(1)
     }
@@ -85,7 +90,8 @@ impl Backup {
     }
 
     fn has_room(&self, decision: &StrongMessage) -> bool {
-        let delayed_bytes: usize = self.decisions.iter().map(|(_, message)| message.bytes()).sum();
+        let delayed_bytes: usize =
+            self.delayed_decisions.iter().map(|(_, message)| message.bytes()).sum();
         delayed_bytes + decision.bytes() <= DELAYED_BYTES_MAX
     }
 }
@@ -119,9 +125,12 @@ impl Batching {
 
     /// Records a decision, and drops the delayed requests for its slot.
     pub(super) fn on_decided(&mut self, now: Time, slot: u64) {
-        if let Some((_, began)) = self.slot.take_if(|(in_flight, _)| *in_flight <= slot) {
-            (self.last_decided_at, self.was_slow) = (Some(now), now.since(began) >= DELAY_MAX);
-            self.backups.values_mut().for_each(|backup| backup.request = None);
+        if let Some((_, began_at)) =
+            self.slot_in_flight.take_if(|(in_flight, _)| *in_flight <= slot)
+        {
+            (self.last_decided_at, self.was_last_slot_slow) =
+                (Some(now), now.since(began_at) >= DELAY_MAX);
+            self.backups.values_mut().for_each(|backup| backup.delayed_request = None);
         }
     }
 
@@ -130,7 +139,8 @@ impl Batching {
         &mut self,
         to: NodeId,
     ) -> impl Iterator<Item = StrongMessage> + use<> {
-        let delayed = self.backups.get_mut(&to).map(|backup| std::mem::take(&mut backup.decisions));
+        let delayed =
+            self.backups.get_mut(&to).map(|backup| std::mem::take(&mut backup.delayed_decisions));
         delayed.into_iter().flatten().map(|(_, message)| message)
     }
 
@@ -139,7 +149,7 @@ impl Batching {
         self.backups.values().filter_map(Backup::deadline).min()
     }
 
-    /// Delays the request to record `slot`, or returns the messages to send now: the request, and then the latest
+    /// Delays the request to record `slot_in_flight`, or returns the messages to send now: the request, and then the latest
     /// delayed decision. `Log::send_message` sends any older decisions before both.
     ///
     /// The request overtakes the latest decision so that the backup applies that decision while its disk syncs the
@@ -159,10 +169,10 @@ impl Batching {
             self.may_delay_messages(now, slot) && !slot.is_multiple_of(ASK_ALL_INTERVAL_SLOTS);
         let backup = self.backups.entry(to).or_default();
         if may_delay && !backup.is_in_quorum(slot) {
-            backup.request = Some((now + DELAY_MAX, message));
+            backup.delayed_request = Some((now + DELAY_MAX, message));
             return [None, None];
         }
-        [Some(message), backup.decisions.pop().map(|(_, decision)| decision)]
+        [Some(message), backup.delayed_decisions.pop().map(|(_, decision)| decision)]
     }
 
     /// Delays a decision, or returns it to be sent now.
@@ -178,7 +188,7 @@ impl Batching {
         if !may_delay || backup.has_waiting_clients(now) || !backup.has_room(&message) {
             return Some(message);
         }
-        backup.decisions.push((now + DELAY_MAX, message));
+        backup.delayed_decisions.push((now + DELAY_MAX, message));
         None
     }
 
@@ -190,7 +200,7 @@ impl Batching {
             .is_some_and(|decided_at| now.since(decided_at) <= PAUSE_MAX);
         self.back_to_back_slots =
             if is_back_to_back { self.back_to_back_slots.saturating_add(1) } else { 0 };
-        self.slot = Some((slot, now));
+        self.slot_in_flight = Some((slot, now));
         self.backups.retain(|_, backup| {
             backup.is_in_quorum(slot)
                 || backup.deadline().is_some()
@@ -203,8 +213,8 @@ impl Batching {
         let mut due_messages = Vec::new();
         for (to, backup) in &mut self.backups {
             if backup.deadline().is_some_and(|due| due <= now || backup.has_waiting_clients(now)) {
-                let request = backup.request.take_if(|(due, _)| *due <= now);
-                let messages = backup.decisions.drain(..).chain(request);
+                let request = backup.delayed_request.take_if(|(due, _)| *due <= now);
+                let messages = backup.delayed_decisions.drain(..).chain(request);
                 due_messages.extend(messages.map(|(_, message)| (*to, message)));
             }
         }
@@ -212,14 +222,14 @@ impl Batching {
     }
 
     fn is_in_flight(&self, slot: u64) -> bool {
-        self.slot.is_some_and(|(in_flight, _)| in_flight == slot)
+        self.slot_in_flight.is_some_and(|(in_flight, _)| in_flight == slot)
     }
 
     /// Whether messages about this slot may be delayed: the primary is busy, and neither this slot nor the last is
     /// slow.
     fn may_delay_messages(&self, now: Time, slot: u64) -> bool {
-        let is_quick = |(in_flight, began)| in_flight == slot && now.since(began) < DELAY_MAX;
+        let is_quick = |(in_flight, began_at)| in_flight == slot && now.since(began_at) < DELAY_MAX;
         let is_busy = self.back_to_back_slots >= BUSY_SLOTS;
-        is_busy && !self.was_slow && self.slot.is_some_and(is_quick)
+        is_busy && !self.was_last_slot_slow && self.slot_in_flight.is_some_and(is_quick)
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct Context<'a> {
     pub(crate) requests: &'a mut Requests,
     pub(crate) output: &'a mut Output,
     /// The work to run after this step.
-    pub(super) next: Vec<FollowUp>,
+    pub(super) follow_ups: Vec<FollowUp>,
     pub(super) effects: &'a mut Vec<Effect>,
 }
 
@@ -106,30 +106,31 @@ const FETCH_SOURCES_MAX: usize = 16;
 
 impl<'a> View<'a> {
     /// How the operator started this node.
-    pub(crate) fn launched(self) -> Option<&'a Launch> {
+    pub(crate) fn launch(self) -> Option<&'a Launch> {
         self.startup.map(Startup::launch)
     }
 
     /// Whether this node has linked with the cluster and caught up since its start.
-    pub(crate) fn has_joined(self) -> bool {
-        self.startup.is_some_and(Startup::has_joined)
+    pub(crate) fn has_caught_up_since_start(self) -> bool {
+        self.startup.is_some_and(Startup::has_caught_up)
     }
 
     /// The active members and this node, except those in `without`.
     pub(crate) fn members_without(self, without: &[NodeId]) -> Vec<NodeId> {
-        let members = self.roster.actives().map(|(node, _)| node).chain([self.state.config().node]);
+        let members =
+            self.roster.active_members().map(|(node, _)| node).chain([self.state.config().node]);
         let members: BTreeSet<_> = members.filter(|node| !without.contains(node)).collect();
         members.into_iter().collect()
     }
 
-    /// Counts the active members, this one included, for which `is_in` returns true. The tally also notes which members
+    /// Counts the active members, this one included, for which `is_counted` returns true. The tally also notes which members
     /// are resting, that is, have announced a clean stop.
-    pub(crate) fn tally(self, is_in: impl Fn(NodeId) -> bool) -> Tally {
-        Tally::of(self.members_without(&[]), |node| self.roster.rests(node), is_in)
+    pub(crate) fn tally(self, is_counted: impl Fn(NodeId) -> bool) -> Tally {
+        Tally::of(self.members_without(&[]), |node| self.roster.rests(node), is_counted)
     }
 
     /// Whether `node` is this node, or exchanges writes with it in both directions.
-    pub(crate) fn is_open_to(self, node: NodeId) -> bool {
+    pub(crate) fn exchanges_writes_with(self, node: NodeId) -> bool {
         node == self.state.config().node
             || self
                 .gossip
@@ -144,7 +145,7 @@ impl<'a> View<'a> {
     }
 
     /// Whether `node` is in the ledger's voter set.
-    pub(crate) fn votes(self, node: NodeId) -> bool {
+    pub(crate) fn is_voter(self, node: NodeId) -> bool {
         self.hard_state.ledger.voter_of(node).is_some()
     }
 
@@ -171,7 +172,7 @@ impl<'a> View<'a> {
 
     /// The voter id under which the voter set lists this node, if the node no longer has that id, as after losing its
     /// consensus records.
-    pub(crate) fn lost_vote(self) -> Option<Voter> {
+    pub(crate) fn lost_voter_id(self) -> Option<Voter> {
         let voter_id = self.hard_state.ledger.voter_of(self.state.config().node);
         voter_id.filter(|voter_id| Some(*voter_id) != self.hard_state.voter)
     }
@@ -204,8 +205,8 @@ impl Context<'_> {
     }
 
     /// Queues work to run after this step.
-    pub(super) fn defer(&mut self, next: FollowUp) {
-        self.next.push(next);
+    pub(super) fn defer(&mut self, follow_up: FollowUp) {
+        self.follow_ups.push(follow_up);
     }
 
     /// Queues work for the shard.
@@ -222,10 +223,10 @@ impl Context<'_> {
         self.log.send_message(self.state, to, message, self.output);
     }
 
-    /// Gives up this node's voter id for good, and emits `why`.
-    pub(crate) fn forget_voter(&mut self, why: StrongEvent) {
+    /// Gives up this node's voter id for good, and emits `reason`.
+    pub(crate) fn forget_voter(&mut self, reason: StrongEvent) {
         self.requests.requeue_reads();
-        self.log.forget_voter(self.state, self.hard_state, why, self.output);
+        self.log.forget_voter(self.state, self.hard_state, reason, self.output);
     }
 
     /// Stops this member's own writes until `epoch` has begun. `members` are those that take part in the switch.
@@ -317,7 +318,7 @@ pub(crate) mod fixture {
                 log,
                 requests,
                 output,
-                next: Vec::new(),
+                follow_ups: Vec::new(),
                 effects,
             }
         }

@@ -27,7 +27,7 @@ impl Control {
     /// Whether any of the components has work that needs the poll timer.
     pub(crate) fn needs_poll(&self, view: View<'_>) -> bool {
         self.voters.is_bootstrapping()
-            || self.voters.primary.is_pending()
+            || self.voters.primary.has_pending_work()
             || view.has_lost_only_vote()
             || view.is_recovering()
             || view.hard_state.has_late_writes
@@ -48,8 +48,8 @@ impl Control {
             StrongMessage::Unfound { id } => voters.receive_bootstrap_cancel(cx, id),
             StrongMessage::Seat { voter } => voters.receive_candidate(cx, peer, voter),
             StrongMessage::Succeed(proposal) => voters::receive_voter_recovery(cx, peer, proposal),
-            StrongMessage::Consent { number, held: Digest(held), lamport } => {
-                let is_accepted = voters.receive_consent(peer, number, held, lamport);
+            StrongMessage::Consent { number, held: Digest(vector), lamport } => {
+                let is_accepted = voters.receive_consent(peer, number, vector, lamport);
                 if is_accepted {
                     cx.log.poll_now(cx.now);
                 }
@@ -57,8 +57,8 @@ impl Control {
             StrongMessage::Fence { epoch, members } => {
                 mode::receive_fence(cx, peer, epoch, members)
             }
-            StrongMessage::Fenced { epoch, held: Digest(held), lamport } => {
-                switch.receive_fenced(cx, peer, epoch, held, lamport);
+            StrongMessage::Fenced { epoch, held: Digest(vector), lamport } => {
+                switch.receive_fenced(cx, peer, epoch, vector, lamport);
             }
             StrongMessage::Drain { epoch, base: Digest(base) } => {
                 switch.receive_drain(cx, peer, epoch, base)
@@ -82,9 +82,9 @@ impl Control {
         match entry {
             // `Seats` adds or removes voters, and `Voters` sets their target number.
             Entry::Seats { changes, after } => voters.apply_voter_changes(cx, &changes, after),
-            Entry::Voters { wanted, before } => {
-                switch.voters_decided(wanted);
-                voters.apply_wanted(cx, wanted, before);
+            Entry::Voters { wanted: voter_target, before } => {
+                switch.on_voter_count_decided(voter_target);
+                voters.apply_wanted_voters(cx, voter_target, before);
             }
             Entry::Prepare { epoch, members, by, without } => {
                 let phase = Phase::Preparing { members, by, without };
@@ -95,35 +95,36 @@ impl Control {
                 }
             }
             Entry::Abort { epoch } => {
-                let Some(next) = Log::epoch_after_abort(cx.hard_state, epoch) else { return };
+                let Some(next_epoch) = Log::epoch_after_abort(cx.hard_state, epoch) else { return };
                 // Remember which members the aborted switch was waiting for.
                 switch.record_blockers(switch.waits_for(cx.view(), voters));
-                (cx.hard_state.ledger.epoch, cx.hard_state.ledger.phase) = (next, Phase::Settled);
-                cx.output.emit_strong(StrongEvent::Aborted { epoch: next });
+                (cx.hard_state.ledger.epoch, cx.hard_state.ledger.phase) =
+                    (next_epoch, Phase::Settled);
+                cx.output.emit_strong(StrongEvent::Aborted { epoch: next_epoch });
                 cx.defer(FollowUp::EnterEpoch);
             }
             _ => {}
         }
     }
 
-    /// Forgets the voter set and the log at the start of a quorum-loss recovery. `wanted` is the target number of
+    /// Forgets the voter set and the log at the start of a quorum-loss recovery. `voter_target` is the target number of
     /// voters.
-    pub(crate) fn reset(&mut self, cx: &mut Context<'_>, wanted: u32) {
+    pub(crate) fn reset(&mut self, cx: &mut Context<'_>, voter_target: u32) {
         if cx.hard_state.voter.is_some() {
             // `Unseated` reports that this member is no longer a voter.
             cx.forget_voter(StrongEvent::Unseated);
         }
         // Cancel the switch requests, because one from an earlier change of `--consistency` would undo the mode that
         // the recovery has chosen.
-        mode::cancel_requests(cx);
+        mode::cancel_mode_requests(cx);
         self.voters.reset();
         cx.log.reset();
-        self.generations.reset_ledger(cx, wanted);
+        self.generations.reset_ledger(cx, voter_target);
     }
 
     /// Ends a quorum-loss recovery, if it is still merging the survivors' data. It is called when the recovery's new
     /// log begins, or when a peer turns out to have that log already. This does not journal the hard state.
-    pub(crate) fn end_merging(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn end_recovery(&mut self, cx: &mut Context<'_>) {
         if cx.hard_state.end_merging() {
             // The operator has chosen the mode, so `--consistency` must not start another switch.
             self.switch.drop_flag_requests();

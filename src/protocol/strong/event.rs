@@ -32,7 +32,7 @@ pub(crate) struct Env<'a> {
 
 /// A peer that has sent a message, with its origin and epoch at that time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Remote {
+pub(crate) struct Sender {
     pub(crate) peer: NodeId,
     pub(crate) origin: Origin,
     pub(crate) epoch: Epoch,
@@ -48,13 +48,13 @@ pub(crate) enum StrongInput<'a> {
     Switch(Token, &'a SwitchOrder),
 
     /// A peer's strong-mode message.
-    Message(Remote, StrongMessage),
+    Message(Sender, StrongMessage),
     /// The first step of a handshake: compare the generations.
-    PeerGeneration(Remote, &'a Handshake),
+    PeerGeneration(Sender, &'a Handshake),
     /// The second step, within one generation: compare the voter sets and ledgers.
-    PeerLedger(Remote, &'a Handshake),
+    PeerLedger(Sender, &'a Handshake),
     /// The last step of a handshake, within one epoch: compare the version vectors, to track late writes.
-    PeerData(Remote, &'a Handshake),
+    PeerData(Sender, &'a Handshake),
     /// A peer's delta has shown that it has writes of the log that this node has not applied yet.
     PeerAhead,
     /// The named voter's digest lacks writes, but only ones that the log will bring it.
@@ -65,7 +65,7 @@ pub(crate) enum StrongInput<'a> {
 
     /// Lets the log make progress, and runs the requests that no longer have to wait. The shard sends this after each
     /// of its inputs or batches of requests.
-    Settle,
+    Advance,
     /// The poll timer is due.
     Poll,
     /// Makes the poll timer due now, if the cluster has voters. The shard sends this when a gossip round is due, and
@@ -99,12 +99,12 @@ pub(crate) enum StrongInput<'a> {
     /// An operator discards all orphans.
     DismissOrphans,
     /// After a backup was restored, the members of the cluster that it came from have been retired.
-    RosterRenewed,
+    OldMembersRetired,
     /// This data shard needs at least this many voters, to store the number of copies that it promises.
     RequireVoters(usize),
     /// The serving replicas of this data shard, in the order in which they are preferred as its primary. The list is
     /// empty unless the shard is at rest.
-    Prefer(&'a [NodeId]),
+    PreferPrimaries(&'a [NodeId]),
 
     /// An operator begins a quorum-loss recovery.
     Recover(&'a RecoveryPlan),
@@ -133,13 +133,13 @@ pub(crate) enum Effect {
     /// Begin a resync for this reason, from this peer if possible.
     Resync(Distrust, Option<NodeId>),
     /// End a resync without a peer, keeping the local data.
-    JoinAlone,
+    FinishResyncWithOwnData,
     /// The named voter stores other cells than this node does, under the same dots.
-    DiffersFrom(NodeId),
+    DataDiffersFrom(NodeId),
     /// Retire a member from the roster.
     Retire { node: NodeId, may_return: bool },
     /// Rewrite this node's roster entry if it is out of date. The entry publishes the node's `--consistency` flag.
-    DeclareFlag,
+    UpdateRosterEntry,
     /// Pass [`StrongInput::Resume`] back to strong mode, now that the earlier effects are done.
     Resume(RecoveryStep),
 }
@@ -156,7 +156,7 @@ pub(crate) struct Submission<'a> {
     /// Whether a read in strong mode may be served from the replica's possibly stale data.
     pub(crate) accepts_stale: bool,
     /// Whether a read must see the writes that were submitted before it. It then goes through the log like a write.
-    pub(crate) in_order: bool,
+    pub(crate) is_behind_write: bool,
     /// The id by which the log skips duplicates. A router sets it if it may send the task to a second replica as well.
     pub(crate) ticket: Option<Ticket>,
     /// The client's node and its current term, set by a router. If that term ends before the task is applied, the log
@@ -174,7 +174,7 @@ impl<'a> Submission<'a> {
             task,
             moment,
             accepts_stale: false,
-            in_order: false,
+            is_behind_write: false,
             ticket: None,
             author: None,
             age: Duration::ZERO,

@@ -53,7 +53,7 @@ pub(crate) struct Generations {
     peers: BTreeMap<NodeId, PeerGeneration>,
     /// At the coordinator of a quorum-loss recovery, since when it has been fetching the surviving members' data. A
     /// restart resets this.
-    merging_since: Option<Time>,
+    fetching_since: Option<Time>,
     /// The last warning about other generations, so that it is not repeated.
     last_warning: Option<String>,
 }
@@ -66,10 +66,10 @@ struct PeerGeneration {
     name: Option<String>,
     is_superseded: bool,
     /// The number of the peer's generation.
-    number: u32,
+    generation_number: u32,
     epoch: Epoch,
     /// The peer's voter id, if it has lost its consensus records and so cannot vote under that id any more.
-    lost_vote: Option<Voter>,
+    lost_voter_id: Option<Voter>,
     /// During a quorum-loss recovery, the peer's version vector, once the peer is in the new generation.
     vector: Option<VersionVector>,
 }
@@ -99,7 +99,7 @@ impl BackupSource {
         let has_old_roster = kind == Kind::Restored;
         let lineage = Lineage { has_old_roster, ..Lineage::new(generation, None) };
         let mut hard_state = HardState { lineage, ..HardState::default() };
-        hard_state.begin_at(epoch);
+        hard_state.raise_epoch(epoch);
         append.begin(crate::protocol::wire::record::Begin { incarnation: 0 });
         append.hard_state(&hard_state);
     }
@@ -107,7 +107,7 @@ impl BackupSource {
 
 impl Generations {
     /// Whether the last handshake of a peer showed the same history.
-    pub(crate) fn is_same(&self, peer: NodeId) -> bool {
+    pub(crate) fn has_same_history(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|it| it.relation == Relation::Same)
     }
 
@@ -141,7 +141,8 @@ impl Generations {
         }
         let linked = view.gossip.peers().ids().filter_map(|peer| self.peers.get(&peer));
         let foreign = linked.filter(|it| it.relation == Relation::Foreign);
-        let (theirs, is_superseded) = foreign.map(|it| (it.number, it.is_superseded)).max()?;
+        let (theirs, is_superseded) =
+            foreign.map(|it| (it.generation_number, it.is_superseded)).max()?;
         if is_superseded && theirs >= ours {
             return Some("this node does not join peers that a recovery has left behind; it needs a link to a \
                  member of the recovered cluster (`--peer`)".to_owned());
@@ -198,7 +199,7 @@ impl Generations {
     }
 
     /// The linked peers that are not foreign.
-    pub(super) fn peers(&self, view: View<'_>) -> impl Iterator<Item = NodeId> {
+    pub(super) fn non_foreign_peers(&self, view: View<'_>) -> impl Iterator<Item = NodeId> {
         view.gossip.peers().ids().filter(move |peer| !self.is_foreign(*peer))
     }
 
@@ -212,17 +213,18 @@ impl Generations {
         relation: Relation,
     ) {
         // `knows` is the peer's view of the voters and of its generation.
-        let peer_view = handshake.knows.as_deref();
-        let is_same = relation == Relation::Same;
+        let group_info = handshake.knows.as_deref();
+        let has_same_history = relation == Relation::Same;
         let peer_state = PeerGeneration {
             relation,
-            name: handshake.entry.as_ref().filter(|_| !is_same).and_then(entry_name),
-            is_superseded: peer_view.is_some_and(|info| info.lineage.superseded_by.is_some()),
-            number: peer_view
+            name: handshake.entry.as_ref().filter(|_| !has_same_history).and_then(entry_name),
+            is_superseded: group_info.is_some_and(|info| info.lineage.superseded_by.is_some()),
+            generation_number: group_info
                 .map_or(Generation::default().number, |info| info.lineage.generation.number),
             epoch,
-            lost_vote: peer_view.and_then(|info| info.lost_vote),
-            vector: (is_same && cx.view().is_recovering()).then(|| handshake.digest.0.clone()),
+            lost_voter_id: group_info.and_then(|info| info.lost_vote),
+            vector: (has_same_history && cx.view().is_recovering())
+                .then(|| handshake.digest.0.clone()),
         };
         self.record_peer(cx, peer, peer_state);
     }
@@ -235,7 +237,7 @@ impl Generations {
         for peer_state in self.peers.values_mut() {
             peer_state.vector = None;
             if peer_state.relation == Relation::Same {
-                peer_state.relation = Relation::Pending;
+                peer_state.relation = Relation::AdoptionExpected;
             }
         }
         cx.gossip.close_all(cx.state, cx.output);

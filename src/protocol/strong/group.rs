@@ -17,7 +17,7 @@
 //!
 //! Invariants:
 //! - The library's records and messages pass through unchanged, and only the library counts votes.
-//! - A message that depends on records is sent only once they are durable: [`Group::persisted`].
+//! - A message that depends on records is sent only once they are durable: [`Group::on_persisted`].
 //! - A restart replays the records in order from the last checkpoint. A part may be in both the journal and a snapshot,
 //!   and its number ensures that it is replayed only once.
 //! - A voter could contradict its earlier votes if its records are lost, have gaps, or are older than what its peers
@@ -56,7 +56,7 @@ const FUTURE_REQUESTS_MAX: usize = 64;
 pub(crate) enum GroupOutput {
     /// Send to another voter, now.
     Send(Packet),
-    /// Make durable; [`Group::persisted`] follows.
+    /// Make durable; [`Group::on_persisted`] follows.
     Persist(RecordBatch),
     /// Entries are decided; slots come in order.
     Commit {
@@ -85,9 +85,9 @@ pub(crate) struct Packet {
 #[derive(Debug)]
 pub(crate) struct RecordBatch {
     /// The number of the records' last part. Parts are numbered consecutively.
-    pub(crate) number: u64,
+    pub(crate) last_part: u64,
     /// Whether they replace all earlier ones.
-    pub(crate) replace: bool,
+    pub(crate) is_checkpoint: bool,
     /// False if the records are only decisions, and no message waits for them. They still need a sync soon, because the
     /// library may delay its next message until they are durable, without telling the caller that it waits.
     pub(crate) needs_sync_now: bool,
@@ -109,7 +109,7 @@ pub(crate) enum Refused {
 /// Records that are not known to be durable.
 struct UnsyncedRecords {
     /// The number of their last part.
-    number: u64,
+    last_part: u64,
     bytes: usize,
     /// The library's id for these records.
     id: PersistId,
@@ -119,9 +119,9 @@ struct UnsyncedRecords {
 
 /// One voter's instance of the consensus library, with its records and timers.
 pub(crate) struct Group {
-    replica: Replica,
+    library: Replica,
     /// The timing that suited the links when this voter started. It has fixed the library's window.
-    pub(crate) timing: Timing,
+    pub(crate) initial_timing: Timing,
     /// The timing that suits the links now, by which the timers are delayed.
     current_timing: Timing,
     /// The time of the last call.
@@ -129,7 +129,7 @@ pub(crate) struct Group {
     /// How far [`Group::pad_slots`] has advanced the library's clock beyond `now`.
     clock_lead: Duration,
     /// Until when the voters may be storing a large proposal. Timers wait for that.
-    busy_until: Time,
+    large_proposal_until: Time,
     /// No timer fires before this.
     paused_until: Time,
     /// While the primary of a pipelined log decides the slots that precede a new voter set, no timer fires before this.
@@ -150,15 +150,15 @@ pub(crate) struct Group {
     /// The batches of records that wait for a sync, oldest first.
     unsynced: VecDeque<UnsyncedRecords>,
     /// The number of the last record.
-    number: u64,
+    last_part: u64,
     /// The number of the last record that is durable.
-    durable: u64,
+    durable_part: u64,
     /// The records since the last checkpoint.
     records: Vec<Bytes>,
     records_bytes: usize,
     largest_record_bytes: usize,
     /// The number of decided slots that have not been truncated.
-    tail_slots: u64,
+    untruncated_slot_count: u64,
     /// One past the highest slot that this voter has recorded.
     recorded_end: u64,
     /// The configurations, each as its first slot and its voters, primary first.
@@ -177,7 +177,7 @@ fn refusal_of(error: Error) -> Refused {
 }
 
 impl Group {
-    /// Starts `voter` from its stored records, of which the last has `number`. `seed` must be new for each start.
+    /// Starts `voter` from its stored records, of which the last has `last_part`. `seed` must be new for each start.
     ///
     /// # Errors
     /// When the records do not belong to this voter and group.
@@ -185,12 +185,12 @@ impl Group {
         initial_config: &InitialConfig,
         voter: Voter,
         seed: [u8; 32],
-        (number, records): (u64, Vec<Bytes>),
+        (last_part, records): (u64, Vec<Bytes>),
         now: Time,
         timing: Timing,
     ) -> Result<Self, String> {
-        let members = initial_config.voters.keys().map(|voter| NodeId(voter.0)).collect();
-        let mut config = Config::new(initial_config.id, NodeId(voter.0), members, seed);
+        let voter_ids = initial_config.voters.keys().map(|voter| NodeId(voter.0)).collect();
+        let mut config = Config::new(initial_config.id, NodeId(voter.0), voter_ids, seed);
         let bytes_max = ENTRY_BYTES_MAX + ENTRY_OVERHEAD_BYTES;
         config.max_batch_bytes = u32::try_from(bytes_max).expect("a few megabytes");
         // A reply can hold two batches, and the rest leaves room for headers.
@@ -204,21 +204,21 @@ impl Group {
             .collect();
         let (records_bytes, recorded_end) =
             (records.iter().map(Bytes::len).sum(), recorded_end_of(&records));
-        let replica = Replica::new(config, records.clone(), Timestamp(now.as_nanos()));
-        let mut replica = replica.map_err(|error| error.to_string())?;
+        let library = Replica::new(config, records.clone(), Timestamp(now.as_nanos()));
+        let mut library = library.map_err(|error| error.to_string())?;
         let mut actions = Vec::new();
-        replica.poll_actions(&mut actions);
-        let configurations = parse_configurations(&replica.core_state())
+        library.poll_actions(&mut actions);
+        let configurations = parse_configurations(&library.core_state())
             .filter(|configurations| !configurations.is_empty());
         let configurations = configurations.ok_or("its state lists no voters")?;
         let is_needed = configurations.iter().any(|(_, voters)| voters.contains(&voter));
         Ok(Self {
-            replica,
-            timing,
+            library,
+            initial_timing: timing,
             current_timing: timing,
             now,
             clock_lead: Duration::ZERO,
-            busy_until: now,
+            large_proposal_until: now,
             paused_until: now,
             voter_change_pause_until: None,
             retry_backoff: None,
@@ -229,12 +229,12 @@ impl Group {
             future_requests: BTreeMap::new(),
             next_truncation: None,
             unsynced: VecDeque::new(),
-            number,
-            durable: number,
+            last_part,
+            durable_part: last_part,
             largest_record_bytes: records.iter().map(Bytes::len).max().unwrap_or(0),
             records,
             records_bytes,
-            tail_slots: 0,
+            untruncated_slot_count: 0,
             recorded_end,
             configurations,
             is_needed,
@@ -246,13 +246,13 @@ impl Group {
     }
 
     /// The number of the last record that is durable.
-    pub(crate) fn durable(&self) -> u64 {
-        self.durable
+    pub(crate) fn durable_part(&self) -> u64 {
+        self.durable_part
     }
 
     /// The records since the last checkpoint, and the number of the last one.
     pub(crate) fn records(&self) -> (u64, &[Bytes]) {
-        (self.number, &self.records)
+        (self.last_part, &self.records)
     }
 
     /// Returns the entries of the slots in the last `records_max` records, whether decided or not.
@@ -279,26 +279,26 @@ impl Group {
     /// The number of slots that the library has delivered as `GroupOutput::Commit`, or that a state transfer has
     /// skipped.
     pub(crate) fn slots_delivered(&self) -> u64 {
-        self.replica.emitted_index()
+        self.library.emitted_index()
     }
 
     /// The number of slots known to be decided, whether or not they are delivered.
-    pub(crate) fn committed(&self) -> u64 {
-        self.replica.commit_index()
+    pub(crate) fn decided_slot_count(&self) -> u64 {
+        self.library.commit_index()
     }
 
     /// Queues an entry for the log. Returns its number in [`GroupOutput::Committed`].
     pub(crate) fn propose(&mut self, now: Time, entry: Bytes) -> Result<u64, Refused> {
         let library_now = self.library_time(now);
-        self.extend_busy_time(entry.len());
-        let result = self.replica.propose(library_now, entry).map(|id| id.0).map_err(refusal_of);
+        self.allow_for_large_proposal(entry.len());
+        let result = self.library.propose(library_now, entry).map(|id| id.0).map_err(refusal_of);
         self.collect_actions();
         result
     }
 
     /// One past the highest slot that this voter has recorded, or knows to be decided.
     pub(crate) fn recorded_end(&self) -> u64 {
-        self.recorded_end.max(self.replica.commit_index())
+        self.recorded_end.max(self.library.commit_index())
     }
 
     /// The configuration of `slot`, followed by the known later ones.
@@ -332,7 +332,7 @@ impl Group {
             // The message has entries that a backup forwards to this primary. They wait for the next wave, unless too
             // many are waiting already.
             if let Some(overflow) = self.waves.queue_for_next_wave(bytes) {
-                self.feed(now, Input::Message(overflow));
+                self.handle_input(now, Input::Message(overflow));
             }
             return;
         }
@@ -340,7 +340,7 @@ impl Group {
             self.congestion.on_reply(now, slot);
         }
         if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = purpose
-            && slot >= self.committed() + self.timing.slots_accepted_ahead()
+            && slot >= self.decided_slot_count() + self.initial_timing.slots_accepted_ahead()
         {
             // Keep at most one large request, to bound the memory.
             self.future_requests.retain(|_, request| request.len() <= LARGE_BYTES);
@@ -349,18 +349,18 @@ impl Group {
                 self.future_requests.pop_first();
             }
         }
-        self.feed(now, Input::Message(bytes));
+        self.handle_input(now, Input::Message(bytes));
         // The log may have advanced. Pass in the saved requests that are now in range, and drop those for decided
         // slots.
-        let next_slot = self.committed();
-        let accepted_end = next_slot + self.timing.slots_accepted_ahead();
+        let next_slot = self.decided_slot_count();
+        let accepted_end = next_slot + self.initial_timing.slots_accepted_ahead();
         while let Some(first) =
             self.future_requests.first_entry().filter(|entry| *entry.key() < accepted_end)
         {
             if let (slot, bytes) = first.remove_entry()
                 && slot >= next_slot
             {
-                self.feed(now, Input::Message(bytes));
+                self.handle_input(now, Input::Message(bytes));
             }
         }
     }
@@ -368,17 +368,17 @@ impl Group {
     /// Notes that the primary is sending a fast-path request for `slot`, which may begin or extend a wave.
     pub(crate) fn on_request_sent(&mut self, now: Time, slot: u64) {
         if self.is_pipelined() && self.current_timing.has_waves() {
-            self.waves.record_slot(now, self.committed(), slot);
+            self.waves.record_slot(now, self.decided_slot_count(), slot);
         }
     }
 
     pub(crate) fn is_pipelined(&self) -> bool {
-        self.timing.window_slots() > 1
+        self.initial_timing.window_slots() > 1
     }
 
     /// Whether this primary's new entries must wait until its current wave of slots is decided (see `waves`).
     pub(crate) fn awaits_wave(&self, now: Time) -> bool {
-        self.waves.blocks_new_entries(now, self.committed())
+        self.waves.blocks_new_entries(now, self.decided_slot_count())
     }
 
     /// If the last wave has ended, passes on the backups' entries that have waited for it. Returns whether there were
@@ -386,7 +386,7 @@ impl Group {
     pub(crate) fn start_wave(&mut self, now: Time) -> bool {
         let waiting = if self.awaits_wave(now) { Vec::new() } else { self.waves.take_waiting() };
         let has_entries = !waiting.is_empty();
-        waiting.into_iter().for_each(|message| self.feed(now, Input::Message(message)));
+        waiting.into_iter().for_each(|message| self.handle_input(now, Input::Message(message)));
         has_entries
     }
 
@@ -395,22 +395,22 @@ impl Group {
         self.congestion.on_request(now, slot);
     }
 
-    /// Reports that all records up to `number` are durable, and returns the actions that waited for them.
-    pub(crate) fn persisted(&mut self, now: Time, number: u64) -> Vec<GroupOutput> {
+    /// Reports that all records up to `durable_part` are durable, and returns the actions that waited for them.
+    pub(crate) fn on_persisted(&mut self, now: Time, durable_part: u64) -> Vec<GroupOutput> {
         let mut outputs = Vec::new();
-        while self.unsynced.front().is_some_and(|first| first.number <= number) {
-            let Some(UnsyncedRecords { number, id, messages_after_sync, .. }) =
+        while self.unsynced.front().is_some_and(|first| first.last_part <= durable_part) {
+            let Some(UnsyncedRecords { last_part, id, messages_after_sync, .. }) =
                 self.unsynced.pop_front()
             else {
                 break;
             };
-            self.durable = number;
+            self.durable_part = last_part;
             outputs.extend(
                 messages_after_sync
                     .into_iter()
                     .map(|(to, bytes)| GroupOutput::Send(Packet { to, bytes })),
             );
-            self.feed(now, Input::Persisted(id));
+            self.handle_input(now, Input::Persisted(id));
             self.take_actions(&mut outputs);
         }
         outputs
@@ -422,7 +422,7 @@ impl Group {
     /// If it were always the first to retry a stalled slot, they would make no progress.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let due = Time::START
-            + Duration::from_nanos(self.replica.next_deadline()?.0).saturating_sub(self.clock_lead);
+            + Duration::from_nanos(self.library.next_deadline()?.0).saturating_sub(self.clock_lead);
         let joining_delay = if self.is_needed {
             Duration::ZERO
         } else {
@@ -431,18 +431,18 @@ impl Group {
             timing::JOINING_VOTER_DELAY + 5 * self.current_timing.lag()
         };
         // With many undecided slots, allow time for the messages of each before they are all retried.
-        let undecided_slots = u32::try_from(self.recorded_end() - self.committed())
+        let undecided_slots = u32::try_from(self.recorded_end() - self.decided_slot_count())
             .unwrap_or(u32::MAX)
-            .min(self.timing.window_slots());
+            .min(self.initial_timing.window_slots());
         let backoff = self.retry_backoff.map(|(_, backoff)| backoff).unwrap_or_default();
         Some(
             self.postpone_deadline(due + joining_delay + backoff)
-                .max(due + timing::SLOT_TIME * undecided_slots.saturating_sub(1)),
+                .max(due + timing::DELAY_PER_PENDING_SLOT * undecided_slots.saturating_sub(1)),
         )
     }
 
     /// Returns when the primary counts as silent, if a request that was sent at `requested_at` stays unanswered.
-    pub(crate) fn silent_at(&self, requested_at: Time) -> Time {
+    pub(crate) fn silence_deadline(&self, requested_at: Time) -> Time {
         self.postpone_deadline(requested_at + timing::PRIMARY_TIMEOUT)
     }
 
@@ -450,14 +450,15 @@ impl Group {
     /// storing a large proposal, and is never within a pause of the timers.
     fn postpone_deadline(&self, due: Time) -> Time {
         let lag = self.current_timing.lag().max(self.congestion.lag(due));
-        let after_large_proposals = self.busy_until.clamp(due, due + timing::BUSY_MAX);
+        let after_large_proposals =
+            self.large_proposal_until.clamp(due, due + timing::LARGE_PROPOSAL_DELAY_MAX);
         (after_large_proposals + lag)
             .max(self.paused_until)
             .max(self.voter_change_pause_until.unwrap_or_default())
     }
 
     /// Adapts the timers to the links as they are now.
-    pub(crate) fn retime(&mut self, current_timing: Timing) {
+    pub(crate) fn set_current_timing(&mut self, current_timing: Timing) {
         self.current_timing = current_timing;
     }
 
@@ -475,8 +476,9 @@ impl Group {
     /// and gives each entry a slot of its own if their timers fire one by one. This method fires them without waiting,
     /// by advancing the library's clock. That is safe, because the library's safety never depends on timing.
     pub(crate) fn pad_slots(&mut self, now: Time, entry: &Bytes) -> bool {
-        let (next_slot, window) = (self.committed(), u64::from(self.timing.window_slots()));
-        let next_configuration_start = parse_configurations(&self.core())
+        let (next_slot, window) =
+            (self.decided_slot_count(), u64::from(self.initial_timing.window_slots()));
+        let next_configuration_start = parse_configurations(&self.core_state())
             .into_iter()
             .flatten()
             .map(|(first_slot, _)| first_slot)
@@ -499,18 +501,18 @@ impl Group {
         let wakes_max = free_slots + 2 * FUTURE_REQUESTS_MAX as u64;
         for _ in 0..wakes_max {
             let Some(due) = self
-                .replica
+                .library
                 .next_deadline()
                 .filter(|due| slots_to_start > 0 && due.0 <= last_hedge_at)
             else {
                 break;
             };
             self.clock_lead = self.clock_lead.max(Time::from_nanos(due.0).since(self.now));
-            let hedges_before = self.replica.metrics().hedged;
+            let hedges_before = self.library.metrics().hedged;
             self.wake(now);
             // If several entries' timers fire together, as those of older, overdue entries do, they all go into one
             // slot. So a wake-up counts as at most one started slot.
-            slots_to_start -= u64::from(self.replica.metrics().hedged > hedges_before);
+            slots_to_start -= u64::from(self.library.metrics().hedged > hedges_before);
         }
         true
     }
@@ -518,12 +520,12 @@ impl Group {
     /// Fires the timers that are due.
     pub(crate) fn wake(&mut self, now: Time) {
         let stalled_since = self.retry_backoff.map_or(now, |(stalled_since, _)| stalled_since);
-        let has_undecided_slots = self.recorded_end() > self.committed();
+        let has_undecided_slots = self.recorded_end() > self.decided_slot_count();
         self.retry_backoff =
             has_undecided_slots.then(|| (stalled_since, timing::backoff(now.since(stalled_since))));
         // The call fails only if earlier actions were not collected, and every call here collects them.
         let library_now = self.library_time(now);
-        let result = self.replica.handle_timeout(library_now);
+        let result = self.library.handle_timeout(library_now);
         debug_assert!(result.is_ok(), "{result:?}");
         self.collect_actions();
     }
@@ -532,28 +534,29 @@ impl Group {
     pub(crate) fn reconfigure(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
         let voters: Vec<_> = voters.iter().map(|voter| NodeId(voter.0)).collect();
         let library_now = self.library_time(now);
-        let result = self.replica.propose_reconfiguration(library_now, voters.clone(), voters);
+        let result = self.library.propose_reconfiguration(library_now, voters.clone(), voters);
         self.collect_actions();
         result.map(drop).map_err(refusal_of)
     }
 
     /// Whether the log since the last checkpoint has reached either limit, and has a decided slot to truncate.
     pub(crate) fn is_tail_at_least(&self, slots_max: u64, bytes_max: usize) -> bool {
-        self.tail_slots >= slots_max || self.tail_slots > 0 && self.records_bytes >= bytes_max
+        self.untruncated_slot_count >= slots_max
+            || self.untruncated_slot_count > 0 && self.records_bytes >= bytes_max
     }
 
     /// The library's encoded *core state* as of the last delivered slot. It lists the configurations, and a state
     /// transfer carries it.
-    pub(crate) fn core(&self) -> Bytes {
-        self.replica.core_state()
+    pub(crate) fn core_state(&self) -> Bytes {
+        self.library.core_state()
     }
 
     /// Fixes and returns the slot below which [`Self::truncate`] will truncate. That is the first undelivered slot,
     /// unless an earlier call has fixed one already.
     pub(crate) fn plan_truncation(&mut self) -> u64 {
-        let replica = &self.replica;
+        let library = &self.library;
         self.next_truncation
-            .get_or_insert_with(|| (replica.emitted_index(), replica.core_state()))
+            .get_or_insert_with(|| (library.emitted_index(), library.core_state()))
             .0
     }
 
@@ -561,11 +564,12 @@ impl Group {
     /// that their effects precede the checkpoint in the journal.
     pub(crate) fn truncate(&mut self, now: Time, all_delivered: bool) {
         let planned = self.next_truncation.take().filter(|_| !all_delivered);
-        let (end, core) = planned.unwrap_or_else(|| (self.slots_delivered(), self.core()));
-        self.tail_slots = self.slots_delivered() - end;
+        let (end, core_state) =
+            planned.unwrap_or_else(|| (self.slots_delivered(), self.core_state()));
+        self.untruncated_slot_count = self.slots_delivered() - end;
         if let Some(through) = end.checked_sub(1) {
             let library_now = self.library_time(now);
-            let result = self.replica.compact(library_now, Slot(through), core);
+            let result = self.library.compact(library_now, Slot(through), core_state);
             debug_assert!(result.is_ok(), "{result:?}");
             self.collect_actions();
         }
@@ -573,10 +577,15 @@ impl Group {
 
     /// Installs another voter's core state from just before `slot`. Returns whether this voter needed it, or an error
     /// if it belongs to another log.
-    pub(crate) fn install(&mut self, now: Time, slot: u64, core: Bytes) -> Result<bool, Refused> {
+    pub(crate) fn install_core_state(
+        &mut self,
+        now: Time,
+        slot: u64,
+        core_state: Bytes,
+    ) -> Result<bool, Refused> {
         let Some(through) = slot.checked_sub(1) else { return Ok(false) };
         let library_now = self.library_time(now);
-        let result = self.replica.install_snapshot(library_now, Slot(through), core);
+        let result = self.library.install_snapshot(library_now, Slot(through), core_state);
         self.collect_actions();
         self.reload_configurations();
         result.map_err(refusal_of)
@@ -587,7 +596,7 @@ impl Group {
     /// The library has no call for this, so it is parsed from the core state. The crate's version is pinned, so that
     /// format cannot change.
     pub(crate) fn primary(&self) -> Option<Voter> {
-        let configurations = parse_configurations(&self.core())?;
+        let configurations = parse_configurations(&self.core_state())?;
         let (_, voters) = configurations
             .into_iter()
             .rev()
@@ -596,9 +605,9 @@ impl Group {
     }
 
     /// The voters of the latest configuration, which may not be in effect yet.
-    pub(crate) fn members(&self) -> Vec<Voter> {
-        let latest =
-            parse_configurations(&self.core()).and_then(|mut configurations| configurations.pop());
+    pub(crate) fn latest_voters(&self) -> Vec<Voter> {
+        let latest = parse_configurations(&self.core_state())
+            .and_then(|mut configurations| configurations.pop());
         latest.map(|(_, voters)| voters).unwrap_or_default()
     }
 
@@ -609,19 +618,19 @@ impl Group {
     }
 
     /// Appends records, or replaces all earlier ones. Returns the number of their last part.
-    fn append_records(&mut self, records: &[Bytes], replace: bool) -> u64 {
-        if replace {
+    fn append_records(&mut self, records: &[Bytes], is_checkpoint: bool) -> u64 {
+        if is_checkpoint {
             self.records.clear();
             (self.records_bytes, self.largest_record_bytes) = (0, 0);
         }
         self.recorded_end = self.recorded_end.max(recorded_end_of(records));
-        records.iter().for_each(|record| self.extend_busy_time(record.len()));
+        records.iter().for_each(|record| self.allow_for_large_proposal(record.len()));
         self.records_bytes += records.iter().map(Bytes::len).sum::<usize>();
         self.largest_record_bytes =
             records.iter().map(Bytes::len).fold(self.largest_record_bytes, usize::max);
         self.records.extend_from_slice(records);
-        self.number += parts(records).len() as u64;
-        self.number
+        self.last_part += parts(records).len() as u64;
+        self.last_part
     }
 
     /// Converts `now` to the library's clock.
@@ -631,31 +640,32 @@ impl Group {
     }
 
     /// Postpones the timers while the voters may be storing a large proposal of this size.
-    fn extend_busy_time(&mut self, bytes: usize) {
+    fn allow_for_large_proposal(&mut self, bytes: usize) {
         if bytes > LARGE_BYTES {
-            self.busy_until = self.busy_until.max(self.now + self.current_timing.busy_time(bytes));
+            self.large_proposal_until =
+                self.large_proposal_until.max(self.now + self.current_timing.busy_time(bytes));
         }
     }
 
     fn reload_configurations(&mut self) {
         // `new` has checked that the state is readable and has a configuration.
-        if let Some(configurations) = parse_configurations(&self.core()) {
+        if let Some(configurations) = parse_configurations(&self.core_state()) {
             self.is_needed |= configurations.iter().any(|(_, voters)| voters.contains(&self.voter));
             self.configurations = configurations;
         }
     }
 
     /// Passes one input to the library.
-    fn feed(&mut self, now: Time, input: Input) {
+    fn handle_input(&mut self, now: Time, input: Input) {
         let library_now = self.library_time(now);
-        let result = self.replica.handle(library_now, input);
+        let result = self.library.handle(library_now, input);
         debug_assert!(result.is_ok(), "{result:?}");
         self.collect_actions();
     }
 
     /// Collects the library's actions, which it requires before the next call.
     fn collect_actions(&mut self) {
-        self.replica.poll_actions(&mut self.actions);
+        self.library.poll_actions(&mut self.actions);
     }
 
     /// Converts the library's pending actions, and appends them to `outputs`.
@@ -665,45 +675,51 @@ impl Group {
             match action {
                 Action::Send(out) => outputs
                     .push(GroupOutput::Send(Packet { to: Voter(out.to.0), bytes: out.bytes })),
-                Action::Persist { id, records, then: messages_after_sync, replace } => {
+                Action::Persist {
+                    id,
+                    records,
+                    then: messages_after_sync,
+                    replace: is_checkpoint,
+                } => {
                     // Decisions alone need no sync at once, because a voter that loses one learns it again.
-                    let needs_sync_now =
-                        replace || !messages_after_sync.is_empty() || !are_decisions(&records);
+                    let needs_sync_now = is_checkpoint
+                        || !messages_after_sync.is_empty()
+                        || !are_decisions(&records);
                     let messages_after_sync = messages_after_sync
                         .into_iter()
                         .map(|out| (Voter(out.to.0), out.bytes))
                         .collect();
-                    let number = self.append_records(&records, replace);
+                    let last_part = self.append_records(&records, is_checkpoint);
                     let bytes = records.iter().map(Bytes::len).sum();
                     self.unsynced.push_back(UnsyncedRecords {
-                        number,
+                        last_part,
                         bytes,
                         id,
                         messages_after_sync,
                     });
                     outputs.push(GroupOutput::Persist(RecordBatch {
-                        number,
-                        replace,
+                        last_part,
+                        is_checkpoint,
                         needs_sync_now,
                         records,
                     }));
                 }
                 Action::Commit { slot, entries } => {
-                    self.tail_slots += 1;
+                    self.untruncated_slot_count += 1;
                     self.retry_backoff = None;
                     let has_next_configuration =
                         || self.configurations(slot.0 + 1).nth(1).is_some();
                     let is_changing = self.is_pipelined() && has_next_configuration();
                     self.voter_change_pause_until = is_changing
-                        .then(|| self.now + timing::CHANGE_PAUSE + self.current_timing.lag());
+                        .then(|| self.now + timing::VOTER_CHANGE_PAUSE + self.current_timing.lag());
                     let entries = entries.into_iter().map(|entry| entry.payload).collect();
                     outputs.push(GroupOutput::Commit { slot: slot.0, entries });
                 }
                 Action::SnapshotNeeded { .. } => outputs.push(GroupOutput::NeedsStateTransfer),
-                Action::Reconfigured { members, .. } => {
+                Action::Reconfigured { members: voter_ids, .. } => {
                     self.reload_configurations();
                     outputs.push(GroupOutput::Reconfigured(
-                        members.into_iter().map(|it| Voter(it.0)).collect(),
+                        voter_ids.into_iter().map(|it| Voter(it.0)).collect(),
                     ));
                 }
                 Action::Retired { .. } => self.is_needed = false,
@@ -770,7 +786,7 @@ mod tests {
         deliver(&mut primary, &mut disks[0], &mut backup);
         flush_actions(&mut backup, &mut disks[1]);
         assert_eq!(
-            (backup.slots_delivered(), backup.committed(), backup.recorded_end()),
+            (backup.slots_delivered(), backup.decided_slot_count(), backup.recorded_end()),
             (0, 0, 1)
         );
         assert_eq!(start_voter(2, &mut disks[1]).recorded_end(), 1);
@@ -872,13 +888,18 @@ mod tests {
         while !todo.is_empty() {
             for output in std::mem::take(&mut todo) {
                 match output {
-                    GroupOutput::Persist(RecordBatch { number, replace, records, .. }) => {
-                        if replace {
+                    GroupOutput::Persist(RecordBatch {
+                        last_part: number,
+                        is_checkpoint,
+                        records,
+                        ..
+                    }) => {
+                        if is_checkpoint {
                             disk.1.clear();
                         }
                         disk.0 = number;
                         disk.1.extend(records);
-                        todo.extend(group.persisted(Time::START, number));
+                        todo.extend(group.on_persisted(Time::START, number));
                     }
                     GroupOutput::Commit { entries, .. } => decided.extend(entries),
                     GroupOutput::Send(Packet { to, bytes }) => messages.push((to, bytes)),

@@ -96,7 +96,16 @@ impl InputHandler<'_> {
     fn handle(&mut self, input: StrongInput<'_>) {
         use StrongInput as In;
         match input {
-            In::Task(Submission { token, task, moment, in_order, ticket, author, age, .. }) => {
+            In::Task(Submission {
+                token,
+                task,
+                moment,
+                is_behind_write: in_order,
+                ticket,
+                author,
+                age,
+                ..
+            }) => {
                 let arrived_at = self.now.before(age);
                 let requester = Requester::Client(token, arrived_at);
                 let is_memory_full = self.state.is_full();
@@ -119,14 +128,14 @@ impl InputHandler<'_> {
                     self.roster.fix_voters();
                     self.log.poll_now(self.now);
                 }
-                self.step(|control, cx| control.switch.request(cx, token, order));
+                self.with_control(|control, cx| control.switch.request(cx, token, order));
             }
 
             In::Message(from, message) => self.receive(from, message),
             In::PeerGeneration(from, handshake) => self.on_peer_generation(from, handshake),
             In::PeerLedger(from, handshake) => self.on_peer_ledger(from, handshake),
             In::PeerData(from, handshake) => {
-                self.step(|control, cx| control.late.on_handshake(cx, from.peer, handshake))
+                self.with_control(|control, cx| control.late.on_handshake(cx, from.peer, handshake))
             }
             In::PeerAhead => {
                 // How far the peer is in the log is unknown, but it has applied at least one slot more than this node.
@@ -142,7 +151,7 @@ impl InputHandler<'_> {
             In::LinkUp(peer) => {
                 self.requests.terms.link_up(peer);
                 self.control.voters.primary.link_changed();
-                self.log.retime(self.state, self.gossip.peers(), self.hard_state, self.now);
+                self.log.adapt_timing(self.state, self.gossip.peers(), self.hard_state, self.now);
             }
             In::LinkDown(peer) => {
                 // The last reading of this peer's wall clock can no longer be trusted.
@@ -152,7 +161,7 @@ impl InputHandler<'_> {
                 self.handle(In::PollSoon);
             }
 
-            In::Settle => self.settle(),
+            In::Advance => self.after_input(),
             In::Poll => self.poll(),
             // `has_group` says whether the cluster has voters yet.
             In::PollSoon if self.hard_state.has_group() => self.log.poll_now(self.now),
@@ -167,32 +176,32 @@ impl InputHandler<'_> {
 
             // The "flag" is `--consistency`. A start requests a mode switch if it differs from the flag of the node's
             // previous start, or for a new node from that of the member that it replaces.
-            In::Launched => self.step(|control, cx| control.switch.store_flag(cx)),
-            In::Replaces(member) => self.step(|_, cx| mode::inherit_flag(cx, member)),
+            In::Launched => self.with_control(|control, cx| control.switch.store_flag(cx)),
+            In::Replaces(member) => self.with_control(|_, cx| mode::inherit_flag(cx, member)),
             In::StopFollowing => self.log.stop_following(self.state, self.hard_state, self.output),
             In::Joined(orphans) => {
-                self.orphans.keep_all(self.state, orphans, self.output);
-                // If a switch to strong mode had left this member out, the join has brought it back. `rejoin` clears
+                self.orphans.store_all(self.state, orphans, self.output);
+                // If a switch to strong mode had left this member out, the join has brought it back. `clear_resync_flag` clears
                 // that mark, and returns whether it was set.
-                if self.hard_state.rejoin() {
+                if self.hard_state.clear_resync_flag() {
                     self.state.record_hard_state(self.hard_state, self.output);
                 }
                 self.control.late.begin_catch_up_after_join(self.state, self.hard_state);
             }
             In::OrphansApplied(dots) => {
-                dots.iter().for_each(|dot| self.orphans.mark_adopted(self.state, *dot, self.output))
+                dots.iter().for_each(|dot| self.orphans.mark_applied(self.state, *dot, self.output))
             }
             In::DismissOrphans => self.orphans.dismiss_all(self.state, self.output),
-            In::RosterRenewed => {
-                self.hard_state.renew_roster();
+            In::OldMembersRetired => {
+                self.hard_state.clear_old_roster_flag();
                 self.state.record_hard_state(self.hard_state, self.output);
             }
             In::RequireVoters(count) => self.log.require_voters(self.hard_state, count),
-            In::Prefer(replicas) => self.control.voters.primary.prefer(replicas),
+            In::PreferPrimaries(replicas) => self.control.voters.primary.set_preference(replicas),
 
             In::Recover(plan) => {
                 // `fork` describes the new generation, which branches off from this node's history.
-                let lineage = self.step(|control, cx| control.generations.fork(cx, plan));
+                let lineage = self.with_control(|control, cx| control.generations.fork(cx, plan));
                 self.join_generation(lineage);
             }
             In::Resume(RecoveryStep::EnterGeneration) => self.enter_generation(),
@@ -211,8 +220,8 @@ impl InputHandler<'_> {
     }
 
     /// Runs one *step*: a call into a part of [`Control`], which consists of the voter set, the mode switch, the
-    /// generations and the late writes. Then carries out the follow-ups that the call has queued in `Context::next`.
-    fn step<T>(&mut self, step: impl FnOnce(&mut Control, &mut Context<'_>) -> T) -> T {
+    /// generations and the late writes. Then carries out the follow-ups that the call has queued in `Context::follow_ups`.
+    fn with_control<T>(&mut self, run: impl FnOnce(&mut Control, &mut Context<'_>) -> T) -> T {
         let (now, startup, next) = (self.now, self.startup, Vec::new());
         let Self {
             state, gossip, roster, hard_state, log, requests, control, output, effects, ..
@@ -227,32 +236,32 @@ impl InputHandler<'_> {
             log,
             requests,
             output,
-            next,
+            follow_ups: next,
             effects,
         };
-        let result = step(control, &mut cx);
-        for next in cx.next {
+        let result = run(control, &mut cx);
+        for next in cx.follow_ups {
             self.follow_up(next);
         }
         result
     }
 
     /// Carries out one follow-up that a step has queued.
-    fn follow_up(&mut self, next: FollowUp) {
-        match next {
+    fn follow_up(&mut self, follow_up: FollowUp) {
+        match follow_up {
             FollowUp::SendDurably(to, message) if self.state.has_journal() => {
                 self.log.send_durably(self.state, to, message, self.output)
             }
             FollowUp::Send(to, message) | FollowUp::SendDurably(to, message) => {
                 self.send(to, message)
             }
-            FollowUp::Fetch(members) => self.step(|_, cx| cx.fetch_from(members)),
+            FollowUp::Fetch(members) => self.with_control(|_, cx| cx.fetch_from(members)),
             FollowUp::EnterEpoch => self.enter_epoch(),
             FollowUp::RecordHardState => self.state.record_hard_state(self.hard_state, self.output),
             FollowUp::AdvanceSwitch => self.poll_switch(),
-            FollowUp::FailSwitch(nodes) => {
-                self.step(|it, cx| it.switch.answer_requests(cx, Switched::Unreachable { nodes }))
-            }
+            FollowUp::FailSwitch(nodes) => self.with_control(|control, cx| {
+                control.switch.answer_requests(cx, Switched::Unreachable { nodes })
+            }),
         }
     }
 

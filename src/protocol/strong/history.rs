@@ -48,9 +48,9 @@ pub(crate) enum Relation {
     /// The same generation, so the two nodes may exchange data.
     Same,
     /// This node moves to the peer's generation.
-    Join,
+    AdoptPeerGeneration,
     /// Not the same generation yet, but one side is expected to move to the other's.
-    Pending,
+    AdoptionExpected,
     /// Neither side moves to the other's generation, so they exchange no data.
     Foreign,
     /// The same generation, but another voter group, and neither side can adopt the other's.
@@ -73,7 +73,7 @@ pub(crate) enum GroupAction {
 impl<'a> History<'a> {
     /// This replica's history, and that of the peer that sent a handshake.
     pub(crate) fn pair(view: View<'a>, peer: NodeId, handshake: &'a Handshake) -> (Self, Self) {
-        static ORIGINAL: LazyLock<Lineage> = LazyLock::new(Lineage::default);
+        static FIRST_LINEAGE: LazyLock<Lineage> = LazyLock::new(Lineage::default);
         // The handshake's `knows` field has the peer's group and generation. A peer that omits it is in generation 0.
         let (group_info, vector) = (handshake.knows.as_deref(), &handshake.digest.0);
         let ours = Self {
@@ -85,11 +85,11 @@ impl<'a> History<'a> {
             has_fold_that_other_missed: view
                 .state
                 .fold()
-                .is_some_and(|it| it.is_successor_of(vector)),
+                .is_some_and(|it| it.was_missed_by(vector)),
         };
         let theirs = Self {
             node: peer,
-            lineage: group_info.map_or(&ORIGINAL, |info| &info.lineage),
+            lineage: group_info.map_or(&FIRST_LINEAGE, |info| &info.lineage),
             group: group_info.and_then(|info| info.initial_config.as_ref()),
             ledger: group_info.and_then(|info| info.ledger.as_ref()),
             vector,
@@ -114,9 +114,9 @@ impl<'a> History<'a> {
                 Relation::Foreign
             }
         } else if self.moves_to(theirs) {
-            Relation::Join
+            Relation::AdoptPeerGeneration
         } else if theirs.moves_to(self) || self.is_new_to(theirs) || theirs.is_new_to(self) {
-            Relation::Pending
+            Relation::AdoptionExpected
         } else {
             Relation::Foreign
         }
@@ -157,9 +157,9 @@ impl<'a> History<'a> {
         Some(self.ledger?.opened.as_ref()?.epoch)
     }
 
-    /// Whether this node holds writes from before the generation `fork` began.
-    fn has_writes_from_before(&self, fork: &Generation) -> bool {
-        fork.origins.iter().any(|origin| self.vector.origin(*origin).is_some())
+    /// Whether this node holds writes from before the generation `generation` began.
+    fn has_writes_from_before(&self, generation: &Generation) -> bool {
+        generation.origins.iter().any(|origin| self.vector.origin(*origin).is_some())
     }
 
     /// Whether this node is a newcomer that may join the other's cluster. A newcomer is in generation 0, has never been
@@ -185,8 +185,8 @@ impl<'a> History<'a> {
     /// Cases 3 and 4 also require that this node has no log yet, and that neither node is superseded.
     fn moves_to(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.generation(), other.generation());
-        if let Some(merging) = &other.lineage.merging {
-            return merging.survivors.contains(&self.node) && theirs.replaced.contains(&ours.id);
+        if let Some(recovery) = &other.lineage.merging {
+            return recovery.survivors.contains(&self.node) && theirs.replaced.contains(&ours.id);
         }
         if self.is_new_to(other) {
             return true;
@@ -238,14 +238,14 @@ impl<'a> History<'a> {
 /// 2. If the groups are related, the one in the later epoch wins, and then the one that has replaced more groups.
 /// 3. The lower id wins.
 fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction {
-    let fork = fork_epoch(ours, theirs);
+    let forked_in = fork_epoch(ours, theirs);
     let was_strong_since_fork = |(_, ledger): GroupRef<'_>| {
-        ledger.opened.as_ref().is_some_and(|strong_epoch| Some(strong_epoch.epoch) > fork)
+        ledger.opened.as_ref().is_some_and(|strong_epoch| Some(strong_epoch.epoch) > forked_in)
     };
     let rank = |group @ (id, ledger): GroupRef<'_>| {
         (
             was_strong_since_fork(group),
-            fork.map(|_| (ledger.epoch, ledger.replaced.len())),
+            forked_in.map(|_| (ledger.epoch, ledger.replaced.len())),
             Reverse(id),
         )
     };
@@ -257,7 +257,7 @@ fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction
     // The loser must not adopt the winner if it would have to discard a strong epoch of its own, or return to an
     // earlier epoch.
     let ((_, winning_ledger), (_, losing_ledger)) = (winner, loser);
-    let is_loser_ahead = fork.is_some() && losing_ledger.epoch > winning_ledger.epoch;
+    let is_loser_ahead = forked_in.is_some() && losing_ledger.epoch > winning_ledger.epoch;
     if was_strong_since_fork(loser) || is_loser_ahead { GroupAction::StaySeparate } else { action }
 }
 

@@ -66,7 +66,7 @@ pub(crate) struct LateWrites {
     /// Until the readmission, a voter may have collected the tombstone without waiting for this member. That voter
     /// would accept the late write, and the key would be back. The vector includes every such delete, so this member
     /// drops the late write itself while it catches up.
-    catch_up_to: Option<(NodeId, VersionVector)>,
+    catch_up_target: Option<(NodeId, VersionVector)>,
     /// Whether the late writes were checked for one that would delete only part of a stream.
     has_checked_streams: bool,
     /// The dots of the batch in flight.
@@ -108,7 +108,7 @@ pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState)
     {
         return hard_state.require_resync();
     }
-    let dots = beyond_base(state, ledger);
+    let dots = dots_beyond_base(state, ledger);
     let has_late_writes =
         state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell));
     hard_state.set_has_late_writes(has_late_writes);
@@ -143,21 +143,23 @@ fn has_invalid_fold(cx: &Context<'_>) -> bool {
 
 /// Whether the store has a late cell that cannot merge. A resync sets such cells aside as orphans.
 pub(crate) fn has_unmergeable_cells(state: &Replicated, ledger: &Ledger) -> bool {
-    let dots = beyond_base(state, ledger);
+    let dots = dots_beyond_base(state, ledger);
     let mut cells = state.store().cells_among(&dots);
-    cells.any(|(stamp, cell)| is_late(ledger, stamp, &cell) && !ledger.can_merge(stamp, &cell))
+    cells.any(|(stamp, cell)| {
+        is_late(ledger, stamp, &cell) && !ledger.can_merge_late_cell(stamp, &cell)
+    })
 }
 
 /// Returns the dots of this replica that may be late. They are those of its vector, without the last strong epoch's
 /// base, without the writes of that epoch's log, and without the dots that this replica's fold has already dropped.
 /// Besides all late writes, the result includes roster entries and writes of later epochs, which `is_late` filters out.
-pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector {
+pub(super) fn dots_beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector {
     let Some(strong_epoch) = &ledger.opened else { return VersionVector::default() };
     let (mut dots, mut folded) =
         (state.vector().without(&strong_epoch.base.0), VersionVector::default());
-    dots.forget(strong_epoch.origin);
+    dots.remove_origin(strong_epoch.origin);
     if let Some(fold) = state.fold() {
-        dots.iter().for_each(|(origin, _)| folded.merge(&fold.held(origin)));
+        dots.iter().for_each(|(origin, _)| folded.merge(&fold.listed_dots(origin)));
     }
     dots.without(&folded)
 }
@@ -166,7 +168,7 @@ impl LateWrites {
     /// Begins step 2 if the hard state says that there are late writes, and tells the store their dots. A batch that is
     /// in flight is still awaited.
     pub(crate) fn begin_catch_up(&mut self, state: &mut Replicated, hard_state: &HardState) {
-        let late = hard_state.has_late_writes.then(|| beyond_base(state, &hard_state.ledger));
+        let late = hard_state.has_late_writes.then(|| dots_beyond_base(state, &hard_state.ledger));
         state.store_mut().set_late(late);
         *self = Self { dots_in_flight: self.dots_in_flight.take(), ..Self::default() };
     }
@@ -211,12 +213,12 @@ impl LateWrites {
         cx.state.store_mut().remove_late(theirs);
         let has_readmitted_us =
             handshake.clearance_of(cx.state.config().origin) == Some(Clearance::Active);
-        if self.catch_up_to.is_none()
+        if self.catch_up_target.is_none()
             && has_readmitted_us
             && has_base(cx, theirs)
             && accepts_writes_from(cx, peer)
         {
-            self.catch_up_to = Some((peer, theirs.clone()));
+            self.catch_up_target = Some((peer, theirs.clone()));
             cx.defer(FollowUp::Fetch(vec![peer]));
         }
     }
@@ -245,7 +247,10 @@ impl LateWrites {
                 is_late(ledger, stamp, &cell)
                     && deletes_part_of_stream(store, WallTime(0), stamp, &cell)
             };
-            if store.cells_among(&beyond_base(cx.state, ledger)).any(would_delete_part_of_stream) {
+            if store
+                .cells_among(&dots_beyond_base(cx.state, ledger))
+                .any(would_delete_part_of_stream)
+            {
                 request_resync(cx);
                 return None;
             }
@@ -257,10 +262,11 @@ impl LateWrites {
         };
         self.bytes_max = bytes_max.clamp(BATCH_BYTES_MIN, BATCH_BYTES);
         if cx.hard_state.is_strong_mode()
-            && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger, self.bytes_max)
+            && let Some((batch, dots)) =
+                LateBatch::of_oldest_writes(cx.state, ledger, self.bytes_max)
         {
             (self.dots_in_flight, self.sent_at) = (Some(dots), cx.now);
-            return Some(batch.call(cx.state.wall()));
+            return Some(batch.to_call(cx.state.wall()));
         }
         self.resume_serving(cx);
         None
@@ -273,25 +279,26 @@ impl LateWrites {
     }
 
     /// Whether step 2 is done: no resync is pending, and this member has the cluster's writes. In strong mode those are
-    /// `catch_up_to`. In eventual mode they are all writes of the last strong epoch.
+    /// `catch_up_target`. In eventual mode they are all writes of the last strong epoch.
     fn has_caught_up(&mut self, cx: &Context<'_>) -> bool {
         // If the link to the target's peer is down or no longer brings its writes, this member may never reach that
         // vector. Drop the target, so that the next handshake sets a new one.
-        self.catch_up_to.take_if(|(peer, _)| !accepts_writes_from(cx, *peer));
+        self.catch_up_target.take_if(|(peer, _)| !accepts_writes_from(cx, *peer));
         let has_reached_target =
-            || self.catch_up_to.as_ref().is_some_and(|(_, vector)| cx.state.has_all(vector));
-        // `source` is the peer whose full copy this member is fetching.
+            || self.catch_up_target.as_ref().is_some_and(|(_, vector)| cx.state.has_all(vector));
+        // `full_copy_source` is the peer whose full copy this member is fetching.
         let needs_full_copy = cx.hard_state.left_out
             || cx.state.integrity().is_resyncing()
-            || cx.gossip.source().is_some();
+            || cx.gossip.full_copy_source().is_some();
         !needs_full_copy
-            && cx.hard_state.ledger.is_ready(cx.state.vector())
+            && cx.hard_state.ledger.has_last_strong_data(cx.state.vector())
             && (!cx.hard_state.is_strong_mode() || has_reached_target())
     }
 
     /// Step 4: serves clients and sends data to peers again, and tells all peers so by a handshake.
     fn resume_serving(&mut self, cx: &mut Context<'_>) {
-        let origins = cx.state.store().late().into_iter().flat_map(VersionVector::iter);
+        let origins =
+            cx.state.store().withheld_late_dots().into_iter().flat_map(VersionVector::iter);
         let last_dot =
             |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
         self.resumed_late_dots = origins.filter_map(last_dot).collect();
@@ -315,10 +322,10 @@ impl LateWrites {
 /// although it is not behind in the log, then the log has not merged them.
 fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     let ledger = &cx.hard_state.ledger;
-    let Some(strong_epoch) = ledger.opened.as_ref().filter(|_| ledger.merges_late_writes()) else {
+    let Some(strong_epoch) = ledger.opened.as_ref().filter(|_| ledger.allows_late_writes()) else {
         return false;
     };
-    let dots_peer_lacks = beyond_base(cx.state, ledger).without(theirs);
+    let dots_peer_lacks = dots_beyond_base(cx.state, ledger).without(theirs);
     let peer_has_our_log_writes =
         || cx.state.vector().without(theirs).origin(strong_epoch.origin).is_none();
     // The check above is not enough if this member is behind too. Suppose that slot 10 merged the late writes, and this
@@ -329,7 +336,7 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
         || theirs.origin(strong_epoch.origin).map_or(0, |held| held.last()) >= strong_epoch.count;
     cx.hard_state.is_strong_mode()
         && !cx.hard_state.following
-        && cx.view().votes(peer)
+        && cx.view().is_voter(peer)
         && peer_has_our_log_writes()
         && peer_has_reached_ledger()
         && cx
@@ -346,7 +353,7 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
 fn voter_lacks_collected_deletes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     cx.hard_state.is_strong_mode()
         && !cx.hard_state.left_out
-        && cx.view().votes(peer)
+        && cx.view().is_voter(peer)
         && has_base(cx, theirs)
         && theirs.fold_order() == cx.state.vector().fold_order()
         && !theirs.covers(cx.state.horizon())

@@ -86,7 +86,7 @@ pub use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage, Vote
 pub use crate::protocol::wire::switch::Start;
 pub use crate::protocol::wire::switch::{SwitchOrder, Switched};
 pub(crate) use generation::{BackupSource, RecoveryPlan, RecoveryRefused};
-pub(crate) use log::STEP_MILLISECONDS_MIN;
+pub(crate) use log::CLOCK_JUMP_MILLISECONDS_MIN;
 
 pub use log::{LogRecords, StrongStatus, VoterStatus};
 pub(crate) use recall::is_consensus;
@@ -129,7 +129,7 @@ impl Strong {
         }
         Self {
             hard_state,
-            log: log::Log::of((last_record_number, consensus_records)),
+            log: log::Log::from_records((last_record_number, consensus_records)),
             requests,
             orphans,
             control,
@@ -137,8 +137,8 @@ impl Strong {
     }
 
     /// The outcomes that the shard's caller has yet to take.
-    pub(crate) fn answered(&mut self) -> &mut Answered {
-        self.requests.answered()
+    pub(crate) fn completed_outcomes(&mut self) -> &mut Answered {
+        self.requests.completed_outcomes()
     }
 
     /// Durably records whether this member has begun a long catch-up and is still far behind.

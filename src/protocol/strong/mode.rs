@@ -20,10 +20,10 @@ use crate::protocol::model::config::Config;
 use crate::protocol::model::time::Time;
 use requests::SwitchRequests;
 use start::FlagSwitch;
-use switch::{DrainProgress, Drive};
+use switch::{DrainProgress, RunningSwitch};
 
 pub(crate) use flag::{
-    LEAVE_OUT_AFTER, SwitchBlocker, cancel_requests, flag_declaration, inherit_flag,
+    LEAVE_OUT_AFTER, SwitchBlocker, cancel_mode_requests, flag_declaration, inherit_flag,
     is_flag_pending, is_switching, split_warning,
 };
 pub(crate) use requests::answer_if_finished;
@@ -33,7 +33,7 @@ pub(crate) use switch::receive_fence;
 #[derive(Debug, Default)]
 pub(crate) struct Switch {
     /// The switch to strong mode that this voter drives, or would take over.
-    drive: Option<Drive>,
+    running_switch: Option<RunningSwitch>,
     /// This voter's progress in fetching the writes that the strong epoch starts with.
     drain_progress: DrainProgress,
     requests: SwitchRequests,
@@ -92,7 +92,7 @@ impl Switch {
 
     /// Whether a switch or a request for one needs the poll timer.
     pub(crate) fn needs_poll(&self, view: View<'_>) -> bool {
-        self.drive.is_some()
+        self.running_switch.is_some()
             || self.requests.has_pending()
             || self.drain_progress.is_draining()
             || is_flag_pending(view)
@@ -139,9 +139,9 @@ mod tests {
         // This reply is for another epoch, so it does not count.
         switch.receive_fenced(&mut cx, PEER, Epoch(3), VersionVector::default(), Lamport(0));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [PEER]);
-        assert!(cx.next.is_empty());
+        assert!(cx.follow_ups.is_empty());
         switch.receive_fenced(&mut cx, PEER, Epoch(1), VersionVector::default(), Lamport(0));
-        assert!(matches!(cx.next[..], [FollowUp::Send(OWN, StrongMessage::Drain { .. })]));
+        assert!(matches!(cx.follow_ups[..], [FollowUp::Send(OWN, StrongMessage::Drain { .. })]));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [OWN]);
     }
 
@@ -154,7 +154,7 @@ mod tests {
         assert!(switch.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now));
         switch.record_blockers(vec![PEER]);
         (cx.hard_state.ledger.epoch, cx.hard_state.ledger.phase) = (Epoch(2), Phase::Settled);
-        switch.end_epoch(&mut cx);
+        switch.on_new_epoch(&mut cx);
         assert!(!switch.needs_poll(cx.view()));
         let [(Token(4), Reply::Switched(outcome))] = &parts.output.reply[..] else {
             panic!("{:?}", parts.output.reply)

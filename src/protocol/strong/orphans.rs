@@ -70,7 +70,7 @@ pub(crate) fn is_too_large(failure: &Failure) -> bool {
 
 impl Orphans {
     /// Inserts an orphan in memory, replacing any with the same dot.
-    pub(crate) fn keep(&mut self, orphan: Orphan) {
+    pub(crate) fn insert(&mut self, orphan: Orphan) {
         self.remove(orphan.dot);
         self.unapplied_by_key
             .extend((!orphan.adopted).then(|| (orphan.cell.key.clone(), orphan.dot)));
@@ -89,12 +89,12 @@ impl Orphans {
     }
 
     /// Returns the number of orphans that have not been applied.
-    pub(crate) fn unapplied(&self) -> usize {
+    pub(crate) fn unapplied_count(&self) -> usize {
         self.unapplied_by_key.len()
     }
 
     /// The first key after `after` with unapplied orphans, and those orphans.
-    pub(crate) fn next_key<'a>(
+    pub(crate) fn next_unapplied_key<'a>(
         &'a self,
         after: Option<&Key>,
     ) -> Option<(&'a Key, impl Iterator<Item = &'a Orphan> + Clone + use<'a>)> {
@@ -127,7 +127,7 @@ impl Orphans {
     }
 
     /// Stores and journals the orphans of a join, and reports their number.
-    pub(crate) fn keep_all(
+    pub(crate) fn store_all(
         &mut self,
         state: &mut Replicated,
         orphans: Vec<Stamped>,
@@ -151,12 +151,12 @@ impl Orphans {
             output.append.orphan(&orphan);
             output.append.allow_split();
         }
-        self.keep(orphan);
+        self.insert(orphan);
         state.charge_orphans(self.memory_bytes());
     }
 
     /// Records that an operator has applied the orphan at `dot`.
-    pub(crate) fn mark_adopted(&mut self, state: &mut Replicated, dot: Dot, output: &mut Output) {
+    pub(crate) fn mark_applied(&mut self, state: &mut Replicated, dot: Dot, output: &mut Output) {
         if let Some(orphan) = self.by_dot.get(&dot).filter(|it| !it.adopted) {
             self.store_and_journal(state, Orphan { adopted: true, ..orphan.clone() }, output);
         }
@@ -165,7 +165,7 @@ impl Orphans {
     /// Discards all orphans, applied or not.
     pub(super) fn dismiss_all(&mut self, state: &mut Replicated, output: &mut Output) {
         if std::mem::take(self).count() > 0 && state.has_journal() {
-            output.append.dismissed();
+            output.append.orphans_dismissed();
         }
         state.charge_orphans(0);
     }

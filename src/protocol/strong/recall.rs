@@ -69,7 +69,7 @@ struct ProposerCache {
 
 impl OutcomeCache {
     /// Caches the outcomes of all calls of one entry, and evicts the oldest entries beyond the limits.
-    pub(super) fn keep(&mut self, incarnation: u64, number: u64, outcomes: Vec<Outcome>) {
+    pub(super) fn insert(&mut self, incarnation: u64, entry_number: u64, outcomes: Vec<Outcome>) {
         let bytes = memory_bytes(&outcomes);
         if bytes > BYTES_MAX {
             return;
@@ -87,7 +87,7 @@ impl OutcomeCache {
         {
             proposer.bytes -= memory_bytes(&oldest);
         }
-        proposer.entries.push_back((number, outcomes));
+        proposer.entries.push_back((entry_number, outcomes));
         if self.0.len() >= PROPOSERS_MAX {
             self.0.remove(0);
         }
@@ -135,14 +135,14 @@ impl Recall {
     ) {
         match self {
             Self::Ask { by, numbers } => {
-                let entries = cx.log.outcomes.take(by, &numbers);
+                let entries = cx.log.outcome_cache.take(by, &numbers);
                 if !entries.is_empty() {
                     Self::Answer { by, entries }.send(cx, peer);
                 }
             }
             Self::Answer { by, entries } if Some(by) == cx.log.incarnation() => {
                 for (number, outcomes) in entries {
-                    let (requesters, lease) = requests.remove_proposed(number);
+                    let (requesters, ttl_check) = requests.remove_proposed(number);
                     for (requester, outcome) in requesters.into_iter().zip(outcomes) {
                         let outcome = outcome.into_outcome(cx.state.config().shard);
                         // If the cluster switches to eventual mode, this client's next write runs locally, and must get
@@ -154,11 +154,11 @@ impl Recall {
                             cx.state.raise_lamport(stamp.lamport);
                         }
                         // The reply to a write with a relative TTL must wait until the voters' clocks confirm the time
-                        // from which the TTL counts. `lease` is that time, if the entry has one (see
+                        // from which the TTL counts. `ttl_check` is that time, if the entry has one (see
                         // `requests::leases`). An outcome does not say whether its write has set a TTL, so all of the
                         // entry's writes wait.
-                        let lease = lease.filter(|_| outcome.may_have_written());
-                        requests.answer_applied(cx.state.now(), requester, outcome, lease);
+                        let ttl_check = ttl_check.filter(|_| outcome.may_have_written());
+                        requests.answer_applied(cx.state.now(), requester, outcome, ttl_check);
                     }
                 }
             }
@@ -195,15 +195,15 @@ mod tests {
     fn a_busy_proposer_displaces_only_its_own_outcomes() {
         let (mut cache, all) = (OutcomeCache::default(), Vec::from_iter(0..200));
         let reply = |bytes| vec![Outcome::answered(Answer::Bulk(vec![0; bytes]))];
-        cache.keep(1, 0, reply(1));
+        cache.insert(1, 0, reply(1));
         for number in 0..200 {
-            cache.keep(2, number, reply(1));
-            cache.keep(3, number, reply(BYTES_MAX / 3));
+            cache.insert(2, number, reply(1));
+            cache.insert(3, number, reply(BYTES_MAX / 3));
         }
-        cache.keep(1, 1, reply(BYTES_MAX));
+        cache.insert(1, 1, reply(BYTES_MAX));
         // Proposer 1 keeps its small entry, 2 is limited by count and 3 by bytes. A second request finds nothing.
         assert_eq!([1, 2, 3, 3].map(|by| cache.take(by, &all).len()), [1, ENTRIES_MAX, 2, 0]);
-        (0..100).for_each(|by| cache.keep(by, 0, reply(1)));
+        (0..100).for_each(|by| cache.insert(by, 0, reply(1)));
         assert_eq!(cache.0.len(), PROPOSERS_MAX);
     }
 }

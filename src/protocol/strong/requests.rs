@@ -55,9 +55,9 @@ use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, Phase};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
-pub(crate) use leases::Lease;
+pub(crate) use leases::TtlStartCheck;
 use log_wait::LogDelay;
-use proposing::{EntryDraft, Proposed};
+use proposing::{EntryDraft, ProposedEntry};
 use queue::Queue;
 use reads::ReadQuery;
 use staging::{Staging, Stragglers};
@@ -123,7 +123,7 @@ impl Requester {
         }
     }
 
-    /// Returns when to reply `UNKNOWN` to a client whose write was proposed or forwarded at `sent`, and has no outcome
+    /// Returns when to reply `UNKNOWN` to a client whose write was proposed or forwarded at `sent_at`, and has no outcome
     /// yet. Common clients time out after 5 s and silently repeat the write, which could apply it twice. So this
     /// deadline is earlier than the ordinary timeout, and counts from the write's arrival.
     ///
@@ -131,13 +131,18 @@ impl Requester {
     /// - The requester is not a client.
     /// - The write was held for so long that a client that still waits must have a longer timeout (`doubt::deadline`).
     /// - The write was held for a transfer, and that was still making progress more than half of the timeout after the
-    ///   write arrived. Too little time would remain for the write itself. `held_progress_at` is when the transfer last
+    ///   write arrived. Too little time would remain for the write itself. `transfer_progress_at` is when the transfer last
     ///   made progress.
-    fn doubt_deadline(self, sent: Time, held_progress_at: Option<Time>) -> Option<Time> {
+    fn unknown_outcome_deadline(
+        self,
+        sent_at: Time,
+        transfer_progress_at: Option<Time>,
+    ) -> Option<Time> {
         let Self::Client(_, arrived_at) = self else { return None };
         let halfway = arrived_at + REQUEST_TIMEOUT / 2;
-        let was_delayed_by_transfer = held_progress_at.is_some_and(|at| halfway < at && at <= sent);
-        doubt::deadline(arrived_at, sent).filter(|_| !was_delayed_by_transfer)
+        let was_delayed_by_transfer =
+            transfer_progress_at.is_some_and(|at| halfway < at && at <= sent_at);
+        doubt::deadline(arrived_at, sent_at).filter(|_| !was_delayed_by_transfer)
     }
 }
 
@@ -152,7 +157,7 @@ pub(crate) struct RequestContext<'a> {
 }
 
 /// A list of waiting requests, each with the recipient of its outcome.
-pub(crate) type Waiting = Vec<(Requester, Call)>;
+pub(crate) type RequestList = Vec<(Requester, Call)>;
 
 /// The pending requests at one member.
 #[derive(Debug, Default)]
@@ -162,19 +167,19 @@ pub(crate) struct Requests {
     /// The calls that wait to be proposed, including reads that go through the log.
     writes: Queue,
     /// The reads that wait for the next query.
-    reads: Waiting,
+    reads: RequestList,
     /// The number of the run that is being submitted.
-    run: u64,
+    run_number: u64,
     /// Whether the reads of that run go through the log instead of a query to a majority.
-    is_run_logged: bool,
+    is_run_in_log: bool,
     /// Requests that wait to be forwarded to a voter.
     to_forward: Queue,
     /// The requests that wait for the replica to serve again, each with the time at which it was held.
     held: VecDeque<(Time, Requester, Call)>,
     /// When the transfer that the held requests wait for last made progress, which extends their deadline.
-    held_progress_at: Option<Time>,
+    transfer_progress_at: Option<Time>,
     /// This voter's undecided entries, by their number.
-    proposed: BTreeMap<u64, Proposed>,
+    proposed: BTreeMap<u64, ProposedEntry>,
     /// The entries among `proposed` that are still being transferred to the voters, and that the library has not seen.
     staged: BTreeMap<u64, (Staging, EntryDraft)>,
     /// The voters that staged entries no longer wait for, because they were too slow to receive earlier ones.
@@ -183,45 +188,45 @@ pub(crate) struct Requests {
     read_query: Option<ReadQuery>,
     pub(super) terms: terms::Terms,
     /// Whether a queued write may use a relative TTL.
-    has_ttls: bool,
+    may_have_queued_ttls: bool,
     /// Since when the queued writes have waited for readings of the voters' clocks.
     awaits_clocks_since: Option<Time>,
     /// The replies that wait for the voters' clocks to confirm the start of a TTL (`leases`).
-    unconfirmed: leases::UnconfirmedReplies,
+    unconfirmed_replies: leases::UnconfirmedReplies,
     /// Forwarded requests that await a reply.
     forwarded: in_flight::InFlight,
     /// At a voter, the replies to forwarded writes, in case they are repeated.
-    pub(super) replies: replies::Replies,
+    pub(super) reply_cache: replies::Replies,
     /// Requests that voters have returned unexecuted, by request number, and when each was sent.
     returned: BTreeMap<u64, (Time, (Requester, Call))>,
     /// The voters that have returned one of this member's requests. Each keeps returning all later ones, until this
     /// member acknowledges the returns by setting the flag `anew` in a `Forward` message.
-    returned_by: BTreeSet<NodeId>,
+    returning_voters: BTreeSet<NodeId>,
     /// Since when voters have returned every request.
-    returned_since: Option<Time>,
-    avoided: avoided::AvoidedVoters,
+    all_returned_since: Option<Time>,
+    avoided_voters: avoided::AvoidedVoters,
     /// The outcomes to send to the members that forwarded the requests, each with its request number.
     peer_outcomes: BTreeMap<NodeId, Vec<(u64, Relayed)>>,
     /// When this voter last told the forwarding members which of their requests are still waiting here.
     pending_reported_at: Time,
     /// The outcomes for this node's own clients.
-    answered: Answered,
+    completed_outcomes: Answered,
     /// The numbers of the requests that each member has forwarded under its present origin, to drop duplicates.
-    received: BTreeMap<NodeId, (Origin, ReceivedNumbers)>,
+    received_numbers: BTreeMap<NodeId, (Origin, ReceivedNumbers)>,
     disk: Disk,
     /// The number of this voter's next entry.
-    next_entry: u64,
+    next_entry_number: u64,
     /// The slot after the last one that this voter has applied completely. If the next slot to be applied is another,
     /// this voter has skipped slots, which may have decided some of its `proposed` entries.
     next_slot: Option<u64>,
 
-    /// Upper bounds on the number and the bytes of all waiting requests; see `count_waiting`.
-    waiting: usize,
+    /// Upper bounds on the number and the bytes of all waiting requests; see `recount_waiting`.
+    waiting_count: usize,
     waiting_bytes: usize,
-    /// When `waiting` and `waiting_bytes` were last recounted.
+    /// When `waiting_count` and `waiting_bytes` were last recounted.
     counted_at: Option<Time>,
     #[cfg(test)]
-    pub(crate) recounts: usize,
+    pub(crate) recount_count: usize,
 }
 
 /// The numbers of the requests that one member has forwarded.
@@ -256,13 +261,13 @@ impl Requests {
             && self.peer_outcomes.is_empty()
     }
 
-    pub(crate) fn writes_queued(&self) -> usize {
+    pub(crate) fn queued_write_count(&self) -> usize {
         self.writes.len()
     }
 
     /// Ends the current run, so that later requests may overtake those queued so far.
     pub(crate) fn end_run(&mut self) {
-        (self.run, self.is_run_logged) = (self.run + 1, false);
+        (self.run_number, self.is_run_in_log) = (self.run_number + 1, false);
         self.writes.end_run();
         self.to_forward.end_run();
     }
@@ -273,30 +278,25 @@ impl Requests {
             || !self.reads.is_empty()
             || !self.held.is_empty()
             || !self.proposed.is_empty()
-            || !self.unconfirmed.is_empty()
+            || !self.unconfirmed_replies.is_empty()
             || self.read_query.is_some()
             || !self.forwarded.is_empty()
             || !self.returned.is_empty()
     }
 
     /// Records a forwarded request. Returns false for a duplicate.
-    pub(crate) fn record_forwarded(
-        &mut self,
-        peer: NodeId,
-        incarnation: Origin,
-        number: u64,
-    ) -> bool {
-        let (known_incarnation, received) =
-            self.received.entry(peer).or_insert((incarnation, ReceivedNumbers::default()));
-        if *known_incarnation != incarnation {
-            (*known_incarnation, *received) = (incarnation, ReceivedNumbers::default());
+    pub(crate) fn record_forwarded(&mut self, peer: NodeId, origin: Origin, number: u64) -> bool {
+        let (known_origin, received) =
+            self.received_numbers.entry(peer).or_insert((origin, ReceivedNumbers::default()));
+        if *known_origin != origin {
+            (*known_origin, *received) = (origin, ReceivedNumbers::default());
         }
         received.insert(number)
     }
 
     /// Whether this member currently returns the requests of `peer`.
     fn is_returning_to(&self, peer: NodeId) -> bool {
-        self.received.get(&peer).is_some_and(|(_, received)| received.is_returning)
+        self.received_numbers.get(&peer).is_some_and(|(_, received)| received.is_returning)
     }
 
     /// Moves the reads of the query in flight back to the queue. Called when this member gives up its voter id, because
@@ -316,7 +316,7 @@ impl Requests {
     pub(crate) fn admit(&mut self, now: Time, requester: Requester, call: Call) -> Option<Call> {
         let disk_refuses = || match self.disk {
             Disk::Writable => false,
-            Disk::LowSpace => Task::needs_space(&call.operation),
+            Disk::LowSpace => Task::needs_disk_space(&call.operation),
             Disk::Unwritable => may_write(&call),
         };
         if let Requester::Peer(peer, ..) = requester
@@ -329,20 +329,20 @@ impl Requests {
             self.answer(requester, Outcome::failed(Refusal::TooLarge));
             return None;
         }
-        if self.waiting >= WAITING_MAX || self.waiting_bytes >= WAITING_BYTES_MAX {
+        if self.waiting_count >= WAITING_MAX || self.waiting_bytes >= WAITING_BYTES_MAX {
             // The counters are only upper bounds, so recount. Doing that for every refusal would be too slow with full
             // queues.
             if self.counted_at.is_none_or(|at| now.since(at) >= POLL_INTERVAL) {
-                self.count_waiting(now);
+                self.recount_waiting(now);
             }
-            if self.waiting >= WAITING_MAX || self.waiting_bytes >= WAITING_BYTES_MAX {
+            if self.waiting_count >= WAITING_MAX || self.waiting_bytes >= WAITING_BYTES_MAX {
                 self.answer(requester, Outcome::failed(Refusal::Busy));
                 return None;
             }
         }
-        self.waiting += 1;
+        self.waiting_count += 1;
         self.waiting_bytes += call.operation.len();
-        Some(Call { run: self.run, ..call })
+        Some(Call { run: self.run_number, ..call })
     }
 
     /// Queues a call as the service state requires. Returns the call if it is to run locally now.
@@ -363,7 +363,10 @@ impl Requests {
             }
             ServiceState::Local => return Some(call),
             ServiceState::Wait(wait @ Wait::Superseded) => {
-                self.answer(requester, Outcome::failed(Failure::Waited(Refusal::NoQuorum, wait)));
+                self.answer(
+                    requester,
+                    Outcome::failed(Failure::WaitTimedOut(Refusal::NoQuorum, wait)),
+                );
             }
             ServiceState::Halted => self.answer(requester, Outcome::failed(Refusal::NoQuorum)),
             // This member has yet to send its late writes through the log. Only its own clients are held for that. The
@@ -407,18 +410,20 @@ impl Requests {
 
     /// Recounts the waiting requests, because replies do not decrement the counters. The bytes of proposed entries are
     /// not counted.
-    fn count_waiting(&mut self, now: Time) {
+    fn recount_waiting(&mut self, now: Time) {
         self.counted_at = Some(now);
         #[cfg(test)]
         {
-            self.recounts += 1;
+            self.recount_count += 1;
         }
-        let proposed: usize = self.proposed.values().map(|entry| entry.requesters.len()).sum();
+        let proposed_count: usize =
+            self.proposed.values().map(|entry| entry.requesters.len()).sum();
         let queried = self.read_query.as_ref().map_or(&[][..], |read_query| &read_query.reads);
-        let (forwarded, forwarded_bytes) = self.forwarded.size();
-        let queued = self.writes.len() + self.reads.len() + self.to_forward.len();
-        let deferred = self.held.len() + self.returned.len() + self.unconfirmed.len();
-        self.waiting = proposed + queried.len() + forwarded + queued + deferred;
+        let (forwarded_count, forwarded_bytes) = self.forwarded.size();
+        let queued_count = self.writes.len() + self.reads.len() + self.to_forward.len();
+        let deferred_count = self.held.len() + self.returned.len() + self.unconfirmed_replies.len();
+        self.waiting_count =
+            proposed_count + queried.len() + forwarded_count + queued_count + deferred_count;
 
         let queued_calls =
             self.writes.iter().chain(&self.reads).chain(self.to_forward.iter()).chain(queried);
@@ -432,7 +437,7 @@ impl Requests {
     /// Delivers an outcome to its requester.
     pub(crate) fn answer(&mut self, requester: Requester, outcome: Outcome) {
         match requester {
-            Requester::Client(token, _) => self.answered.push((token, outcome)),
+            Requester::Client(token, _) => self.completed_outcomes.push((token, outcome)),
             Requester::Late => self.late_outcome = Some(outcome),
             Requester::Peer(peer, number, _) => {
                 self.peer_outcomes.entry(peer).or_default().push((number, outcome.into()));
@@ -447,8 +452,8 @@ impl Requests {
     }
 
     /// The outcomes that the shard's caller has yet to take.
-    pub(crate) fn answered(&mut self) -> &mut Answered {
-        &mut self.answered
+    pub(crate) fn completed_outcomes(&mut self) -> &mut Answered {
+        &mut self.completed_outcomes
     }
 
     /// A deliberate bug for tests: replies to writes before they are decided.
@@ -467,12 +472,12 @@ impl Requests {
             let (epoch, lamport) = (state.epoch(), state.lamport());
             let written = state.write_id(Stamp { epoch, lamport, origin }, Dot { origin, seq: 1 });
             let written = (!executed.cells.is_empty()).then_some(written);
-            self.answer(requester, Outcome::answered(executed.answer).with(written));
+            self.answer(requester, Outcome::answered(executed.answer).with_writes(written));
         }
         Vec::new()
     }
 
-    fn refuse_all(&mut self, calls: Waiting, refusal: Refusal) {
+    fn refuse_all(&mut self, calls: RequestList, refusal: Refusal) {
         for (requester, _) in calls {
             self.answer(requester, Outcome::failed(refusal));
         }
@@ -514,7 +519,7 @@ impl Requests {
         for (requester, refusal) in refused {
             self.answer(requester, Outcome::failed(refusal));
         }
-        self.confirm_leases(cx);
+        self.confirm_ttl_starts(cx);
         self.fail_over(cx);
         self.report_pending(cx);
     }
@@ -541,22 +546,24 @@ impl Requests {
         };
         let transfers = cx.state.transfers();
         // A transfer that the held requests depend on extends their deadline for as long as it makes progress.
-        self.held_progress_at = self.held_progress_at.max(match service {
+        self.transfer_progress_at = self.transfer_progress_at.max(match service {
             // No node takes writes in these states, so every transfer of the shard is work that the requests wait for.
             ServiceState::Wait(Wait::Switch | Wait::MoreVoters) => transfers.progressed_at(),
             // In other states, they depend only on the data that this node is fetching and on the late writes that it
             // is sending.
-            ServiceState::Wait(_) => transfers.fetched_at().max(self.forwarded.late_pending_at(cx)),
+            ServiceState::Wait(_) => {
+                transfers.fetched_at().max(self.forwarded.late_batch_progress_at(cx))
+            }
             _ => None,
         });
-        let overdue = self.held.partition_point(|(since, ..)| {
-            transfers.is_overdue(*since + timeout + slack, self.held_progress_at, cx.now)
+        let overdue_count = self.held.partition_point(|(since, ..)| {
+            transfers.is_overdue(*since + timeout + slack, self.transfer_progress_at, cx.now)
         });
         let failure = match service {
-            ServiceState::Wait(wait) => Failure::Waited(refusal, wait),
+            ServiceState::Wait(wait) => Failure::WaitTimedOut(refusal, wait),
             _ => refusal.into(),
         };
-        for (_, requester, _) in Vec::from_iter(self.held.drain(..overdue)) {
+        for (_, requester, _) in Vec::from_iter(self.held.drain(..overdue_count)) {
             self.answer(requester, Outcome::failed(failure.clone()));
         }
     }
@@ -566,12 +573,12 @@ impl Requests {
     ///
     /// Sets aside the writes of the run that is being submitted, and returns them. The caller passes them to
     /// `end_requeue`.
-    pub(crate) fn begin_requeue(&mut self) -> Waiting {
+    pub(crate) fn begin_requeue(&mut self) -> RequestList {
         self.writes.swap_run(Vec::new())
     }
 
     /// Moves the writes that were queued since `begin_requeue` to the front, and restores the interrupted run.
-    pub(crate) fn end_requeue(&mut self, interrupted_run: Waiting) {
+    pub(crate) fn end_requeue(&mut self, interrupted_run: RequestList) {
         let requeued = self.writes.swap_run(interrupted_run);
         self.writes.put_back(requeued);
     }
@@ -585,7 +592,7 @@ impl Requests {
     pub(crate) fn release_held(&mut self, now: Time) -> VecDeque<(Time, Requester, Call)> {
         let held = std::mem::take(&mut self.held);
         // Recount without them, because dispatching will count them again.
-        self.count_waiting(now);
+        self.recount_waiting(now);
         held
     }
 }

@@ -47,22 +47,23 @@ impl RestoreBatch {
     /// Builds the next batch from the front of a backup's `cells`. That is one batch of whole keys, or several that are
     /// the parts of one large key. Also returns how many of `cells` it has used, which the caller must remove.
     /// Tombstones are not restored, but counted in `counts`.
-    pub(crate) fn take(
+    pub(crate) fn next_batches(
         cells: &VecDeque<BackedUp>,
         value_bytes_max: usize,
         counts: &mut Restored,
     ) -> Result<(Vec<Self>, usize), RestoreRefused> {
         let size = |(_, cell): &(Dot, CellWrite)| cell.bytes() + CELL_BYTES_EXTRA;
-        let (mut live, mut taken, mut bytes) = (Vec::new(), 0, 0);
-        while let Some(BackedUp(first)) = cells.get(taken) {
+        let (mut live_cells, mut taken_count, mut bytes) = (Vec::new(), 0, 0);
+        while let Some(BackedUp(first)) = cells.get(taken_count) {
             let key = &first.cell.key;
-            let key_cells =
-                cells.range(taken..).take_while(|BackedUp(backed_up)| backed_up.cell.key == *key);
+            let key_cells = cells
+                .range(taken_count..)
+                .take_while(|BackedUp(backed_up)| backed_up.cell.key == *key);
             bytes += key_cells.clone().map(|cell| cell.bytes() + CELL_BYTES_EXTRA).sum::<usize>();
-            if taken > 0 && bytes > BATCH_BYTES {
+            if taken_count > 0 && bytes > BATCH_BYTES {
                 break;
             }
-            taken += key_cells.clone().count();
+            taken_count += key_cells.clone().count();
             for BackedUp(backed_up) in key_cells.filter(|_| !key.is_internal()) {
                 // The log writes the cell anew, so drop what refers to its old history: the dots that its writer had
                 // seen and, for a counter's cell, the stamp of its first increment.
@@ -73,16 +74,16 @@ impl RestoreBatch {
                     Some(value) if value.len() > value_bytes_max || !cell.is_within_limits() => {
                         return Err(RestoreRefused::TooLarge { key: key.clone() });
                     }
-                    Some(_) => live
+                    Some(_) => live_cells
                         .push((Dot { origin: backed_up.stamp.origin, seq: backed_up.seq }, cell)),
                 }
             }
         }
-        live.sort_by(|(_, a), (_, b)| (&a.key, &a.field).cmp(&(&b.key, &b.field)));
+        live_cells.sort_by(|(_, a), (_, b)| (&a.key, &a.field).cmp(&(&b.key, &b.field)));
         // A field may have several concurrent versions. Keep the first.
-        live.dedup_by(|(_, a), (_, b)| (&a.key, &a.field) == (&b.key, &b.field));
+        live_cells.dedup_by(|(_, a), (_, b)| (&a.key, &a.field) == (&b.key, &b.field));
         let (mut parts, mut part, mut bytes) = (Vec::new(), Self::default(), 0);
-        for cell in live {
+        for cell in live_cells {
             // Only the first part may create the key, and the later parts are skipped if the key is absent. A part with
             // nothing but the key's TTL would not create it. That could happen if a huge cell follows the TTL, so a
             // part never ends before it has more than `BATCH_BYTES`.
@@ -94,31 +95,31 @@ impl RestoreBatch {
             part.cells.push(cell);
         }
         parts.extend((!part.cells.is_empty()).then_some(part));
-        Ok((parts, taken))
+        Ok((parts, taken_count))
     }
 
     /// Returns the batch's first key.
-    pub(crate) fn key(&self) -> Key {
+    pub(crate) fn first_key(&self) -> Key {
         self.cells.first().map_or_else(|| "".into(), |(_, cell)| cell.key.clone())
     }
 
     /// Returns the call that submits the batch to the log.
-    pub(crate) fn call(&self, moment: Moment) -> Call {
+    pub(crate) fn to_call(&self, moment: Moment) -> Call {
         let mut operation = vec![TAG];
         msgpack::append(&mut operation, self);
         Call { in_order: true, ..Call::new(operation, moment) }
     }
 
     /// Iterates over the batch's cells, grouped by key.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &[(Dot, CellWrite)]> {
+    pub(crate) fn cells_by_key(&self) -> impl Iterator<Item = &[(Dot, CellWrite)]> {
         self.cells.chunk_by(|(_, a), (_, b)| a.key == b.key)
     }
 
-    /// Returns the cells to write for one of the batch's keys, if any. `cells` is an item of `keys`.
+    /// Returns the cells to write for one of the batch's keys, if any. `cells` is an item of `cells_by_key`.
     ///
     /// In `counts`, cells that this cluster has had before are added to `known`. Cells that are skipped because of the
     /// key's present state are added to `older`.
-    pub(crate) fn restore(
+    pub(crate) fn cells_to_write(
         &self,
         cells: &[(Dot, CellWrite)],
         store: &Store,
@@ -147,13 +148,13 @@ impl RestoreBatch {
         Some(reset.into_iter().chain(new_cells).collect())
     }
 
-    /// Encodes a batch's counts as its answer. [`Self::outcome`] decodes it.
-    pub(crate) fn answer(counts: &Restored) -> Answer {
+    /// Encodes a batch's counts as its answer. [`Self::decode_answer`] decodes it.
+    pub(crate) fn encode_answer(counts: &Restored) -> Answer {
         Answer::Bulk(msgpack::encode(counts))
     }
 
     /// Decodes a batch's result; `None` if strong mode ended before it was applied.
-    pub(crate) fn outcome(answer: &Answer) -> Option<Restored> {
+    pub(crate) fn decode_answer(answer: &Answer) -> Option<Restored> {
         let Answer::Bulk(bytes) = answer else { return None };
         msgpack::decode(bytes).ok()
     }

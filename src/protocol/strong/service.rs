@@ -90,7 +90,7 @@ fn in_eventual_mode(view: View<'_>, switch: &Switch) -> ServiceState {
     // After a switch from strong mode, wait until this member has all of the log's writes. They include the deletes
     // that finish an asynchronous flush. If such a delete arrived after a new write to its key, it could undo that
     // write.
-    if !hard_state.ledger.is_ready(state.vector()) || state.store().is_flushing() {
+    if !hard_state.ledger.has_last_strong_data(state.vector()) || state.store().is_flushing() {
         ServiceState::Wait(Wait::StrongWrites)
     } else if state.integrity().is_damaged()
         && hard_state.initial_config.is_some()

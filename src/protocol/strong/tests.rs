@@ -55,7 +55,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::context::View;
-use crate::protocol::strong::event::{Remote, StrongInput};
+use crate::protocol::strong::event::{Sender, StrongInput};
 use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::message::Message;

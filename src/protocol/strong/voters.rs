@@ -33,11 +33,13 @@ use voter_recovery::VoterRecovery;
 pub(crate) use handshake::settled_voters;
 pub(crate) use handshake::{adopt_epoch, group_info};
 pub(crate) use primary::CostReport;
-pub(crate) use replacement::{is_growing, is_replaceable, needs_quorum};
+pub(crate) use replacement::{
+    can_replace_group, depends_on_present_voters, is_replacement_growing,
+};
 pub(crate) use seniority::{choose_voters, fault_tolerance};
 pub(crate) use voter_recovery::{begin_recovered_log, receive_voter_recovery};
 pub(crate) use voter_set::{
-    down_voters_if_vote_is_critical, has_two_voters, has_vote, is_short_of_voters,
+    down_voters_if_vote_is_critical, has_two_voters, is_short_of_voters, is_vote_needed,
     reaches_voter_majority, unremovable_voters,
 };
 
@@ -50,9 +52,9 @@ pub(crate) struct Voters {
     /// The members that the last event reported as blocking a voter recovery, so that the event is not repeated.
     reported_blockers: Vec<NodeId>,
     /// When this member last checked the voter set, and asked to be added if there was a vacancy.
-    checked_at: Option<Time>,
+    voters_checked_at: Option<Time>,
     /// Since when this member has delayed asking for a vacancy, so that a more senior member can take it first.
-    yields_since: Option<Time>,
+    awaits_seniors_since: Option<Time>,
     /// Since when the voters have lacked a quorum although all active members are reachable, because too many voters
     /// have left or been retired. After a while this member begins a new group (`replacement`).
     quorum_lost_since: Option<Time>,
@@ -60,7 +62,7 @@ pub(crate) struct Voters {
     unreachable_since: BTreeMap<NodeId, Time>,
     /// When the last change of the voter set was applied, if it only removed voters. Those stay in the consensus
     /// library's configuration for a short time, so that their pending proposals are decided first.
-    removed_at: Option<Time>,
+    voter_removed_at: Option<Time>,
     /// The slot of the last change of the voter set, or 0 if there was none since this node started. A new voter must
     /// have applied that slot before it is added to the consensus library's configuration.
     last_change_slot: u64,
@@ -116,7 +118,7 @@ mod tests {
         let mut cx = parts.context();
         voters.start_bootstrap(&mut cx, &SwitchOrder::to(Mode::Strong));
         assert!(matches!(
-            (&cx.next[..], &cx.effects[..]),
+            (&cx.follow_ups[..], &cx.effects[..]),
             ([FollowUp::AdvanceSwitch], [Effect::HandshakeAll])
         ));
         assert!(!voters.is_bootstrapping());
@@ -134,9 +136,9 @@ mod tests {
             let mut cx = parts.context();
             voters.receive_bootstrap_cancel(&mut cx, [withdrawn; 16]);
             voters.receive_bootstrap(&mut cx, PEER, initial_config(id));
-            match cx.next[..] {
+            match cx.follow_ups[..] {
                 [FollowUp::SendDurably(PEER, StrongMessage::Founded { id })] => id[0],
-                _ => panic!("{:?}", cx.next),
+                _ => panic!("{:?}", cx.follow_ups),
             }
         };
         assert_eq!(offer(&mut voters, 0, 9), 9);

@@ -27,11 +27,11 @@ pub(crate) struct RequestIds(Vec<(u64, u64)>);
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     /// When any transfer of each shard last made progress, on this node or on a peer.
-    pub(super) last_progress: BTreeMap<ShardId, Time>,
+    pub(super) progressed_at: BTreeMap<ShardId, Time>,
     /// When this node last received bytes of each shard's log slots or deltas.
-    pub(super) last_fetch: BTreeMap<ShardId, Time>,
+    pub(super) fetched_at: BTreeMap<ShardId, Time>,
     /// When a long command last blocked each peer, or this node (`None`).
-    pub(super) busy: BTreeMap<Option<NodeId>, Time>,
+    pub(super) blocked_at: BTreeMap<Option<NodeId>, Time>,
     /// The ID ranges of this node's requests that were in transit, waiting at a peer or being answered, each with the
     /// time of that observation. Oldest first.
     pending: VecDeque<(Time, (u64, u64))>,
@@ -82,10 +82,10 @@ impl Activity {
 
     /// Whether any activity is recent enough to extend the deadlines of the shard's requests on this node.
     pub(super) fn is_recent(&self, shard: ShardId, now: Time) -> bool {
-        self.last_progress
+        self.progressed_at
             .get(&shard)
             .into_iter()
-            .chain(self.busy.values())
+            .chain(self.blocked_at.values())
             .any(|at| now < *at + GRACE)
     }
 }

@@ -62,8 +62,8 @@ pub(super) struct CachedPart {
     /// Whether the part belongs to a *staged* log entry: one that its proposer sends to all voters in advance. Later
     /// messages then carry only the part's name, and a peer that lacks the part requests it.
     pub(super) is_staged: bool,
-    last_used: Time,
-    expires: Time,
+    last_used_at: Time,
+    expires_at: Time,
 }
 
 #[derive(Debug, Default)]
@@ -158,11 +158,11 @@ impl Cache {
                 part: Arc::clone(part),
                 holders: SmallVec::new(),
                 is_staged: false,
-                last_used: now,
-                expires: now,
+                last_used_at: now,
+                expires_at: now,
             }
         });
-        (cached.last_used, cached.expires) = (now, cached.expires.max(now + lifetime));
+        (cached.last_used_at, cached.expires_at) = (now, cached.expires_at.max(now + lifetime));
         cached
     }
 
@@ -172,26 +172,26 @@ impl Cache {
         self.parts.retain(|name, cached| {
             // A transfer still uses the part, so keep it and restart its lifetime.
             if Arc::strong_count(&cached.part) > 1 {
-                (cached.last_used, cached.expires) =
-                    (now, now + cached.expires.since(cached.last_used));
+                (cached.last_used_at, cached.expires_at) =
+                    (now, now + cached.expires_at.since(cached.last_used_at));
                 return true;
             }
-            idle.extend((now < cached.expires).then_some((cached.last_used, *name)));
-            now < cached.expires
+            idle.extend((now < cached.expires_at).then_some((cached.last_used_at, *name)));
+            now < cached.expires_at
         });
-        let mut bytes: usize = idle.iter().map(|(_, name)| name.bytes).sum();
+        let mut idle_bytes: usize = idle.iter().map(|(_, name)| name.bytes).sum();
         // `idle` is in name order, so the last part is the largest.
         let largest_idle_bytes = idle.last().map_or(0, |(_, name)| name.bytes);
         let bytes_max = self.idle_bytes_max(largest_idle_bytes);
-        if bytes > bytes_max {
+        if idle_bytes > bytes_max {
             // Newest first, so that `pop` takes the least recently used part.
             idle.sort_unstable_by(|one, other| other.cmp(one));
         }
-        while bytes > bytes_max
+        while idle_bytes > bytes_max
             && let Some((_, name)) = idle.pop()
         {
             self.parts.remove(&name);
-            bytes -= name.bytes;
+            idle_bytes -= name.bytes;
         }
         self.added_bytes = 0;
     }

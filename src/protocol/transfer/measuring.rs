@@ -27,22 +27,23 @@ impl Transfers {
     /// Updates the estimates from the transport's readings, once per [`TICK`]. Returns the pings, loss reports and
     /// padding requests to send.
     pub(crate) fn read_links(&self, now: Time, readings: &[(NodeId, Reading)]) -> Vec<Packet> {
-        let is_measuring = self.awaits_padding(now);
+        let is_measuring = self.poll_rate_measurements(now);
         let state = &mut *self.0.lock();
         let State { links, queue_delay, load, is_loaded, link_test_until, .. } = state;
-        // During a link test, assume that there is a queue (see `expect_load`). That makes the node count as loaded
+        // During a link test, assume that there is a queue (see `assume_load_until`). That makes the node count as loaded
         // below.
         if now < *link_test_until {
             queue_delay.observe(now, QUEUE_TIME);
         }
         let traffic_bytes = readings.iter().map(|(_, it)| it.sent_bytes + it.received_bytes).sum();
         let fastest_rate =
-            links.values().filter_map(|it| it.estimate.receiving.at(now)).reduce(f32::max);
+            links.values().filter_map(|it| it.estimate.receive_capacity.at(now)).reduce(f32::max);
         let capacity_bytes = (fastest_rate.unwrap_or(0.0) * TICK.as_secs_f32()) as u64;
-        *is_loaded = load.is_high(traffic_bytes, capacity_bytes) || queue_delay.was_busy(now, TICK);
+        *is_loaded =
+            load.record_traffic(traffic_bytes, capacity_bytes) || queue_delay.was_busy(now, TICK);
         for (peer, reading) in readings {
             if let Some(link) = links.get_mut(peer) {
-                link.estimate.read(now, *reading, *is_loaded);
+                link.estimate.add_reading(now, *reading, *is_loaded);
             }
         }
         let mut actions = Actions::default();
@@ -71,7 +72,7 @@ impl Transfers {
 
     /// Makes this node count as loaded until `until`, for `quorumor link test`. The test's transfers between other
     /// members fill the queues of a shared medium such as Wi-Fi, which must not raise this node's round-trip estimates.
-    pub(crate) fn expect_load(&self, until: Time) {
+    pub(crate) fn assume_load_until(&self, until: Time) {
         self.0.lock().link_test_until = until;
     }
 
@@ -94,24 +95,24 @@ impl Transfers {
     ) -> Option<Packet> {
         let mut state = self.0.lock();
         let link = state.links.get_mut(&peer).filter(|it| it.supports_measurement())?;
-        link.estimate.receiving = Rate::default();
+        link.estimate.receive_capacity = Rate::default();
         let request = link.padding.start_measurement(now, link.estimate.round_trip()?, budget);
         Some(Packet::control(peer, &request))
     }
 
     /// Stores the results of finished rate measurements, and returns whether any is still running.
-    pub(crate) fn awaits_padding(&self, now: Time) -> bool {
+    pub(crate) fn poll_rate_measurements(&self, now: Time) -> bool {
         let links = &mut self.0.lock().links;
         for link in links.values_mut() {
-            link.estimate.receiving =
-                link.padding.take_rate(now).unwrap_or(link.estimate.receiving);
+            link.estimate.receive_capacity =
+                link.padding.take_rate(now).unwrap_or(link.estimate.receive_capacity);
         }
         links.values().any(|it| it.padding.is_measuring())
     }
 
     /// Returns the recently measured rate from `peer`, in bytes per second.
     pub(crate) fn rate_from(&self, now: Time, peer: NodeId) -> Option<f32> {
-        self.0.lock().links.get(&peer)?.estimate.receiving.at(now)
+        self.0.lock().links.get(&peer)?.estimate.receive_capacity.at(now)
     }
 }
 
@@ -123,13 +124,13 @@ impl State {
         for (peer, link) in links.iter_mut().filter(|(_, it)| it.supports_stripes()) {
             // Ping if the estimate wants an exact sample (an *echo*), or to check an unconfirmed rise while the queues
             // are empty.
-            if link.estimate.take_echo()
+            if link.estimate.take_due_echo()
                 || queue_delay.is_between_transfers(now) && link.estimate.has_unconfirmed_rise()
             {
                 actions.send_control(*peer, &Frame::Ping(now.as_nanos()));
             }
             if link.supports_measurement()
-                && let Some(loss) = link.estimate.take_loss()
+                && let Some(loss) = link.estimate.take_loss_report()
             {
                 actions.send_control(*peer, &Frame::Loss(loss));
             }

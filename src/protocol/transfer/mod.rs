@@ -49,7 +49,7 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
 use crate::lock::Mutex;
-use crate::protocol::model::estimate::Load;
+use crate::protocol::model::estimate::LoadDetector;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Lane;
@@ -124,7 +124,7 @@ pub(crate) struct Actions {
     pub(crate) send: Vec<Packet>,
     pub(crate) arrived: Vec<ArrivedMessage>,
     /// A shard to wake, because a peer has confirmed that it has a large log entry which the shard waits to propose.
-    pub(crate) wake: Option<ShardId>,
+    pub(crate) shard_to_wake: Option<ShardId>,
 }
 
 /// The transfer state of a node, behind the lock of `Transfers`.
@@ -139,14 +139,14 @@ struct State {
     queue_delay: QueueDelay,
     trial: StripeTrial,
     /// The recent volume of this node's traffic, from which `is_loaded` is derived.
-    load: Load,
+    load: LoadDetector,
     /// Whether this node's own traffic may have delayed the last round-trip samples.
     is_loaded: bool,
     /// Until this time a `link test` is running. Other members' transfers may then fill the network's queues, so this
     /// node puts a longer round trip down to load, and not to a slower link.
     link_test_until: Time,
     /// The ticks until pieces are sent again; see [`FAILOVER_PAUSE_TICKS`].
-    paused_ticks: u8,
+    pause_ticks_left: u8,
 }
 
 impl Transfers {
@@ -157,7 +157,7 @@ impl Transfers {
 
     /// Registers a link as if it had been up for a long time. A simulated cluster may begin with such links.
     #[cfg(any(test, feature = "cli"))]
-    pub(crate) fn assume_link(&self, peer: NodeId, properties: LinkProperties) {
+    pub(crate) fn assume_old_link(&self, peer: NodeId, properties: LinkProperties) {
         self.link_up(peer, properties);
         self.0.lock().links.entry(peer).or_default().estimate.assume_old();
     }
@@ -166,13 +166,13 @@ impl Transfers {
     pub(crate) fn link_down(&self, peer: NodeId) {
         let mut state = self.0.lock();
         state.links.remove(&peer);
-        if state.queue_delay.is_long() && state.links.values().any(|it| !it.is_empty()) {
-            state.paused_ticks = FAILOVER_PAUSE_TICKS;
+        if state.queue_delay.is_long() && state.links.values().any(|it| !it.is_queue_empty()) {
+            state.pause_ticks_left = FAILOVER_PAUSE_TICKS;
         }
         // The lost peer may have been forwarding stripes. Its failure would have made stripes look slower than they
         // are, so discard what the trial has measured.
         state.links.values_mut().for_each(|it| it.trial_stats.discard_results());
-        state.activity.busy.remove(&Some(peer));
+        state.activity.blocked_at.remove(&Some(peer));
         state.receiving.link_down(peer);
     }
 
@@ -184,7 +184,7 @@ impl Transfers {
 
     /// Builds a message's outline by naming its parts. Hashing happens outside the lock, and a cached part's hash is
     /// reused.
-    pub(crate) fn outline(&self, splitter: MessageSplitter<'_>) -> Outline {
+    pub(crate) fn build_outline(&self, splitter: MessageSplitter<'_>) -> Outline {
         splitter.finish(|bytes, to_owned| {
             let lookup_key = PartName::lookup_key(bytes);
             let cached_part = self.0.lock().cache.find_by_checksum(lookup_key);
@@ -253,9 +253,9 @@ impl Transfers {
             Frame::Piece(piece) => {
                 // This node may be forwarding the part. Peers that have been sent all that had arrived here can now be
                 // sent more.
-                let waiting =
+                let resumed_peers =
                     links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
-                peers_to_serve.extend(waiting);
+                peers_to_serve.extend(resumed_peers);
                 queue_delay.record_received_piece(now);
                 trial.record_other_traffic(now);
                 receiving.on_piece(now, (from, &links[&from]), piece, cache, &mut actions);
@@ -272,8 +272,8 @@ impl Transfers {
                     actions.send_control(from, &Frame::Gone(gone));
                 }
             }
-            Frame::WantRange(offer, name, range) => {
-                if !link.on_want(now, (name, range), Some(offer), cache) {
+            Frame::WantRange(offer_id, name, range) => {
+                if !link.on_want(now, (name, range), Some(offer_id), cache) {
                     actions.send_control(from, &Frame::Gone(vec![name]));
                 }
             }
@@ -281,13 +281,14 @@ impl Transfers {
             Frame::Ping(sent) => actions.send_control(from, &Frame::Echo(sent)),
             Frame::Echo(sent) => {
                 let sent_at = Time::from_nanos(sent);
-                let sample = now.since(sent_at);
+                let round_trip = now.since(sent_at);
                 // A ping that may have queued behind this node's own traffic does not show the link's real round trip,
                 // so tell the estimate whether the node was busy. A ping that was sent in the gap between two transfers
                 // does not count as busy. Otherwise a node that keeps writing large values, such as a camera, would
                 // always be busy, and would never notice a change of the round trip.
-                let is_busy = *is_loaded || queue_delay.was_busy(now, sample);
-                link.estimate.echo(sample, is_busy && !queue_delay.is_between_transfers(sent_at));
+                let is_busy = *is_loaded || queue_delay.was_busy(now, round_trip);
+                link.estimate
+                    .add_echo(round_trip, is_busy && !queue_delay.is_between_transfers(sent_at));
             }
             Frame::Loss(loss) => link.estimate.on_loss_report(loss),
             Frame::WantPadding(request, budget) => link.padding.on_request(now, request, budget),
@@ -304,18 +305,18 @@ impl Transfers {
                     trial.on_arrival_report(now, links, from, arrived, acknowledged_bytes);
                 }
             }
-            Frame::Done(offer) => {
-                actions.wake = link.confirm(offer);
-                if !link.has_stripes() {
+            Frame::Done(offer_id) => {
+                actions.shard_to_wake = link.confirm_offer(offer_id);
+                if !link.has_striped_offers() {
                     trial.on_receiver_done(now, &mut link.trial_stats);
                 }
             }
             Frame::Moving(shards) => {
-                activity.last_progress.extend(shards.into_iter().map(|it| (it, now)))
+                activity.progressed_at.extend(shards.into_iter().map(|it| (it, now)))
             }
             Frame::Pending(ids) => activity.record_pending(now, &ids),
-            Frame::Busy => drop(activity.busy.insert(Some(from), now)),
-            Frame::Withdrawn(offers) => receiving.on_withdrawn(from, &offers),
+            Frame::Busy => drop(activity.blocked_at.insert(Some(from), now)),
+            Frame::Withdrawn(offer_ids) => receiving.on_withdrawn(from, &offer_ids),
         }
         state.send_pieces(now, peers_to_serve, &mut actions);
         Ok(actions)
@@ -325,8 +326,8 @@ impl Transfers {
     /// that their requests wait longer. Returns no frames if the previous call was less than half a tick ago.
     pub(crate) fn report_busy(&self, now: Time) -> Vec<Packet> {
         let (mut state, mut actions) = (self.0.lock(), Actions::default());
-        if state.activity.busy.insert(None, now).is_none_or(|at| now.since(at) >= TICK / 2) {
-            let peers = state.links.iter().filter(|(_, link)| link.supports_reports());
+        if state.activity.blocked_at.insert(None, now).is_none_or(|at| now.since(at) >= TICK / 2) {
+            let peers = state.links.iter().filter(|(_, link)| link.supports_progress_reports());
             peers.for_each(|(peer, _)| actions.send_control(*peer, &Frame::Busy));
         }
         actions.send
@@ -336,8 +337,8 @@ impl Transfers {
     /// progress, so that the requests which wait for them do not time out. Returns the frames to send.
     pub(crate) fn tick(&self, now: Time) -> Vec<Packet> {
         let (state, mut actions) = (&mut *self.0.lock(), Actions::default());
-        if state.paused_ticks > 0 {
-            state.paused_ticks -= 1;
+        if state.pause_ticks_left > 0 {
+            state.pause_ticks_left -= 1;
             state.send_pieces(now, state.links.keys().copied().collect(), &mut actions);
         }
         let State { cache, links, receiving, .. } = state;
@@ -360,14 +361,14 @@ impl Transfers {
         let state = self.0.lock();
         state.cache.is_empty()
             && state.receiving.is_empty()
-            && state.links.values().all(Sending::is_empty)
+            && state.links.values().all(Sending::is_queue_empty)
     }
 }
 
 impl State {
     /// Sends padding and pieces to `peers`, until their windows are full.
     fn send_pieces(&mut self, now: Time, peers: SmallVec<[NodeId; 1]>, actions: &mut Actions) {
-        if self.paused_ticks > 0 {
+        if self.pause_ticks_left > 0 {
             return;
         }
         let Self { cache, links, receiving, queue_delay, trial, .. } = self;
@@ -393,7 +394,7 @@ impl State {
         for (peer, link) in links.iter() {
             activity.record_pending(now, &link.active_requests(now, Kind::Request));
             let replies = link.active_requests(now, Kind::Reply);
-            if link.supports_reports() && !replies.is_empty() {
+            if link.supports_progress_reports() && !replies.is_empty() {
                 actions.send_control(*peer, &Frame::Pending(replies));
             }
         }
@@ -403,15 +404,15 @@ impl State {
     /// be waiting for, it also names the shard to all peers.
     fn report_shard_progress(&mut self, now: Time, actions: &mut Actions) {
         let Self { links, receiving, activity, .. } = self;
-        let catching_up = receiving
+        let catch_up_messages = receiving
             .active_messages(now)
             .filter(|(_, kind)| matches!(kind, Kind::Log | Kind::Delta));
-        activity.last_fetch.extend(catching_up.map(|(shard, _)| (shard, now)));
-        let last_progress = &mut activity.last_progress;
+        activity.fetched_at.extend(catch_up_messages.map(|(shard, _)| (shard, now)));
+        let progressed_at = &mut activity.progressed_at;
         let outgoing = || links.values().flat_map(|link| link.active_offers(now));
         // Report a shard only if it was already active before this tick, so that a short transfer causes no broadcast.
         let was_already_active = |shard: &ShardId| {
-            last_progress
+            progressed_at
                 .get(shard)
                 .is_some_and(|at| now.since(*at) <= RECENT_PROGRESS_TICKS * TICK)
         };
@@ -423,7 +424,7 @@ impl State {
             let frame = Frame::Moving(shards_to_report);
             links.keys().for_each(|peer| actions.send_control(*peer, &frame));
         }
-        last_progress.extend(
+        progressed_at.extend(
             outgoing().chain(receiving.active_messages(now)).map(|(shard, _)| (shard, now)),
         );
     }

@@ -27,7 +27,7 @@ pub(crate) const VALUE_BYTES_MIN: usize = 8 << 10;
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
 
 /// The minimum size of a part of a log entry. Replacing fewer bytes with their hash would not save a packet.
-const ENTRY_BYTES_MIN: usize = 768;
+const ENTRY_PART_BYTES_MIN: usize = 768;
 
 /// A value is first searched for by this many leading bytes, which is cheaper than a search for all of it.
 const SEARCH_PREFIX_BYTES: usize = 32;
@@ -69,19 +69,19 @@ pub(crate) struct MessageSplitter<'a> {
     kind: Kind,
     subject: Subject,
     message: &'a Bytes,
-    parts: Vec<Range<usize>>,
+    part_ranges: Vec<Range<usize>>,
     /// Everything before this offset has been processed.
     position: usize,
 }
 
 impl Outline {
-    pub(super) fn names(&self) -> impl Iterator<Item = PartName> {
+    pub(super) fn part_names(&self) -> impl Iterator<Item = PartName> {
         self.parts.iter().map(|(_, part)| part.name)
     }
 
     /// Sets the receivers that forward stripes of the large parts to each other; see
     /// [`super::ShardTransfers::forwarders`].
-    pub(crate) fn striped(self, forwarders: &[NodeId]) -> Self {
+    pub(crate) fn with_forwarders(self, forwarders: &[NodeId]) -> Self {
         Self { forwarders: forwarders.to_vec(), ..self }
     }
 
@@ -89,14 +89,14 @@ impl Outline {
     ///
     /// A push or a delta stays on `original_lane`, the lane of the unsplit message. The message may be the last on its
     /// stream, and must then close that stream. Other offers use `Lane::Vote`, which does not queue behind bulk data.
-    pub(crate) fn lane(&self, original_lane: Lane) -> Lane {
+    pub(crate) fn offer_lane(&self, original_lane: Lane) -> Lane {
         if matches!(self.kind, Kind::Push | Kind::Delta) { original_lane } else { Lane::Vote }
     }
 }
 
 impl<'a> MessageSplitter<'a> {
     pub(crate) fn new(shard: ShardId, kind: Kind, message: &'a Bytes) -> Self {
-        Self { shard, kind, subject: Subject::Other, message, parts: Vec::new(), position: 0 }
+        Self { shard, kind, subject: Subject::Other, message, part_ranges: Vec::new(), position: 0 }
     }
 
     pub(crate) fn with_subject(self, subject: Subject) -> Self {
@@ -105,31 +105,31 @@ impl<'a> MessageSplitter<'a> {
 
     /// Whether a consensus message of this size can have parts.
     pub(crate) fn may_have_entry_parts(bytes: usize) -> bool {
-        bytes >= ENTRY_BYTES_MIN
+        bytes >= ENTRY_PART_BYTES_MIN
     }
 
     /// Splits `batch`, the encoded entries of one log slot. Consecutive small entries form one part if they reach
-    /// `ENTRY_BYTES_MIN` together.
+    /// `ENTRY_PART_BYTES_MIN` together.
     pub(crate) fn split_batch<'b>(
         &mut self,
         batch: &'b [u8],
         entries: impl Iterator<Item = &'b [u8]>,
     ) {
-        if batch.len() >= ENTRY_BYTES_MIN {
-            let start = self.offset(batch);
+        if batch.len() >= ENTRY_PART_BYTES_MIN {
+            let start = self.offset_of(batch);
             self.advance_to(start, LARGE_BYTES);
             entries.for_each(|entry| self.split_entry(entry));
-            self.advance_to(start + batch.len(), ENTRY_BYTES_MIN);
+            self.advance_to(start + batch.len(), ENTRY_PART_BYTES_MIN);
         }
     }
 
     /// Splits a log entry. The parts are the same in every message that contains the entry.
     pub(super) fn split_entry(&mut self, entry: &[u8]) {
-        if entry.len() >= ENTRY_BYTES_MIN {
-            let start = self.offset(entry);
-            self.advance_to(start, ENTRY_BYTES_MIN);
-            large_arguments(entry).for_each(|value| self.split_value(value, ENTRY_BYTES_MIN));
-            self.advance_to(start + entry.len(), ENTRY_BYTES_MIN);
+        if entry.len() >= ENTRY_PART_BYTES_MIN {
+            let start = self.offset_of(entry);
+            self.advance_to(start, ENTRY_PART_BYTES_MIN);
+            large_arguments(entry).for_each(|value| self.split_value(value, ENTRY_PART_BYTES_MIN));
+            self.advance_to(start + entry.len(), ENTRY_PART_BYTES_MIN);
         }
     }
 
@@ -146,8 +146,8 @@ impl<'a> MessageSplitter<'a> {
     /// Makes the next occurrence of `value` in the message a part. `value` itself points outside the message.
     pub(crate) fn split_occurrence(&mut self, value: &[u8]) {
         let rest = &self.message[self.position..];
-        let guess = memmem::find(rest, &value[..value.len().min(SEARCH_PREFIX_BYTES)]);
-        let found = guess
+        let prefix_offset = memmem::find(rest, &value[..value.len().min(SEARCH_PREFIX_BYTES)]);
+        let found = prefix_offset
             .filter(|offset| rest[*offset..].starts_with(value))
             .or_else(|| memmem::find(rest, value));
         if let Some(offset) = found {
@@ -158,7 +158,7 @@ impl<'a> MessageSplitter<'a> {
     /// Processes the rest of the message. Returns `None` if the message has no parts, and so is sent unchanged.
     pub(crate) fn split_rest(mut self) -> Option<Self> {
         self.advance_to(self.message.len(), LARGE_BYTES);
-        (!self.parts.is_empty()).then_some(self)
+        (!self.part_ranges.is_empty()).then_some(self)
     }
 
     /// Builds the outline. `make_part` creates each part from its bytes. Its second argument returns those bytes as
@@ -168,7 +168,7 @@ impl<'a> MessageSplitter<'a> {
         make_part: impl Fn(&[u8], &dyn Fn() -> Bytes) -> Arc<Part>,
     ) -> Outline {
         let (Self { shard, kind, message, .. }, mut position) = (&self, 0);
-        let parts = Vec::from_iter(self.parts.iter().map(|range| {
+        let parts = Vec::from_iter(self.part_ranges.iter().map(|range| {
             let bytes = &message[range.clone()];
             // Copy the part unless it is most of the message, because a slice keeps the whole message in memory.
             let to_owned = || {
@@ -195,7 +195,7 @@ impl<'a> MessageSplitter<'a> {
     /// Makes `value` a part. The unprocessed bytes before it become another part if there are at least `gap_bytes_min`
     /// of them, and otherwise stay inline.
     fn split_value(&mut self, value: &[u8], gap_bytes_min: usize) {
-        let start = self.offset(value);
+        let start = self.offset_of(value);
         self.advance_to(start, gap_bytes_min);
         self.advance_to(start + value.len(), 1);
     }
@@ -203,11 +203,11 @@ impl<'a> MessageSplitter<'a> {
     /// Advances to `end`. The bytes passed become a part if there are at least `bytes_min`, and otherwise stay inline.
     fn advance_to(&mut self, end: usize, bytes_min: usize) {
         let range = std::mem::replace(&mut self.position, end)..end;
-        self.parts.extend((range.len() >= bytes_min).then_some(range));
+        self.part_ranges.extend((range.len() >= bytes_min).then_some(range));
     }
 
     /// Returns where `slice` begins in the message.
-    fn offset(&self, slice: &[u8]) -> usize {
+    fn offset_of(&self, slice: &[u8]) -> usize {
         slice.as_ptr().addr() - self.message.as_ptr().addr()
     }
 }
@@ -216,7 +216,7 @@ impl<'a> MessageSplitter<'a> {
 fn large_arguments(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     large_strings(bytes).flat_map(|operation| {
         // A plain `SET` has its own compact encoding. Other operations are MessagePack again.
-        let plain_set_value = Operation::plain_set(operation).map(|(_, value)| value);
+        let plain_set_value = Operation::decode_plain_set(operation).map(|(_, value)| value);
         plain_set_value.into_iter().chain(large_strings(if plain_set_value.is_some() {
             &[]
         } else {

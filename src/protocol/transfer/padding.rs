@@ -31,7 +31,7 @@ pub(super) struct Padding {
     /// The peer's open request: its number, the bytes left to send, and when to stop.
     peer_request: Option<(u8, usize, Time)>,
     /// The number of this node's last request.
-    last_request: u8,
+    last_request_number: u8,
     measurement: Option<PaddingMeasurement>,
 }
 
@@ -39,10 +39,10 @@ pub(super) struct Padding {
 #[derive(Debug)]
 struct PaddingMeasurement {
     /// The earliest time at which the first byte can arrive.
-    began: Time,
+    began_at: Time,
     /// When the measurement times out, or when its last frame arrived.
-    deadline: Time,
-    bytes: u64,
+    ends_at: Time,
+    received_bytes: u64,
 }
 
 impl PaddingBudget {
@@ -61,11 +61,11 @@ impl Padding {
         round_trip: Duration,
         budget: PaddingBudget,
     ) -> Frame {
-        let (began, deadline) =
+        let (began_at, ends_at) =
             (now + round_trip, now + budget.time + 2 * round_trip + STALL_TIMEOUT);
-        self.measurement = Some(PaddingMeasurement { began, deadline, bytes: 0 });
-        self.last_request = self.last_request.wrapping_add(1);
-        Frame::WantPadding(self.last_request, budget)
+        self.measurement = Some(PaddingMeasurement { began_at, ends_at, received_bytes: 0 });
+        self.last_request_number = self.last_request_number.wrapping_add(1);
+        Frame::WantPadding(self.last_request_number, budget)
     }
 
     pub(super) fn is_measuring(&self) -> bool {
@@ -74,19 +74,25 @@ impl Padding {
 
     /// Counts a received padding frame, unless it is late or answers an earlier request.
     pub(super) fn receive(&mut self, now: Time, request: u8, bytes: usize, is_last: bool) {
-        if let Some(measurement) =
-            self.measurement.as_mut().filter(|it| now < it.deadline && request == self.last_request)
+        if let Some(measurement) = self
+            .measurement
+            .as_mut()
+            .filter(|it| now < it.ends_at && request == self.last_request_number)
         {
-            measurement.bytes += bytes as u64;
-            measurement.deadline =
-                if is_last { now } else { measurement.deadline.max(now + STALL_TIMEOUT) };
+            measurement.received_bytes += bytes as u64;
+            measurement.ends_at =
+                if is_last { now } else { measurement.ends_at.max(now + STALL_TIMEOUT) };
         }
     }
 
     /// Ends the measurement if it is complete or overdue, and returns its rate.
     pub(super) fn take_rate(&mut self, now: Time) -> Option<Rate> {
-        let measurement = self.measurement.take_if(|measurement| measurement.deadline <= now)?;
-        Some(Rate::of(measurement.bytes, measurement.deadline.since(measurement.began), now))
+        let measurement = self.measurement.take_if(|measurement| measurement.ends_at <= now)?;
+        Some(Rate::of(
+            measurement.received_bytes,
+            measurement.ends_at.since(measurement.began_at),
+            now,
+        ))
     }
 
     pub(super) fn on_request(&mut self, now: Time, request: u8, budget: PaddingBudget) {
@@ -97,7 +103,7 @@ impl Padding {
     /// Returns the next padding frame for the peer's request, if the window has room.
     pub(super) fn next_frame(&mut self, now: Time, window: &mut Window) -> Option<Frame> {
         let (request, remaining_bytes, until) =
-            self.peer_request.take_if(|_| window.in_flight() < window.bytes())?;
+            self.peer_request.take_if(|_| window.in_flight_bytes() < window.bytes())?;
         let length = remaining_bytes.min(window.bytes() / FRAMES_PER_WINDOW);
         self.peer_request = (length < remaining_bytes && now < until).then_some((
             request,
@@ -105,7 +111,8 @@ impl Padding {
             until,
         ));
         // `mark` identifies the frame's position in the window, for the peer's acknowledgement.
-        let (mark, is_last) = (window.send(now, length, length), self.peer_request.is_none());
+        let (mark, is_last) =
+            (window.record_sent(now, length, length), self.peer_request.is_none());
         Some(Frame::Padding { request, mark, is_last, bytes: Bytes::from(vec![0; length]) })
     }
 }

@@ -19,23 +19,23 @@ use super::cache::{Part, PartName};
 /// A range may overtake the first in the sending order if its part is at least this many times shorter.
 const OVERTAKING_RATIO: usize = 4;
 
-/// The `Rank::offer_id` of a forwarded stripe, which puts it behind all of this node's own parts.
+/// The `SendRank::offer_id` of a forwarded stripe, which puts it behind all of this node's own parts.
 pub(super) const FORWARDED_OFFER_ID: u64 = u64::MAX;
 
 /// Identifies a range by its part's name and its end offset.
-pub(super) type Key = (PartName, usize);
+pub(super) type RangeKey = (PartName, usize);
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// The ranges that are not suspended. A `PartName` sorts by the part's length, so the first entry belongs to the
     /// shortest part.
-    ready: BTreeMap<Key, QueuedRange>,
+    ready: BTreeMap<RangeKey, QueuedRange>,
     /// The keys of `ready`, in sending order.
-    order: BTreeMap<Rank, Key>,
+    order: BTreeMap<SendRank, RangeKey>,
     /// The forwarded stripes whose next bytes have yet to arrive here.
-    suspended: BTreeMap<Key, QueuedRange>,
+    suspended: BTreeMap<RangeKey, QueuedRange>,
     /// Whether the last piece sent overtook the first range in `order`. The next piece then must not.
-    has_overtaken: bool,
+    last_piece_overtook: bool,
 }
 
 /// A range's position in the sending order, lowest first.
@@ -43,7 +43,7 @@ pub(super) struct Queue {
 /// The link numbers its own offers and the peer's requests with one counter, so the IDs of both kinds tell which came
 /// first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Rank {
+pub(super) struct SendRank {
     /// The main sort key, which depends on the kind of range:
     /// - For a part without stripes it equals `request_id`, so such parts go in the order of their requests.
     /// - For a stripe of an own part it is the ID of the part's offer. Even a stripe that is requested late then goes
@@ -56,7 +56,7 @@ pub(super) struct Rank {
 
 #[derive(Debug)]
 pub(super) struct QueuedRange {
-    pub(super) rank: Rank,
+    pub(super) rank: SendRank,
     /// The offset of the first byte that is not sent yet.
     pub(super) next_offset: usize,
     pub(super) is_stripe: bool,
@@ -66,7 +66,7 @@ pub(super) struct QueuedRange {
 }
 
 /// Returns the bounds of the keys of all ranges of one part.
-fn keys_of(name: PartName) -> RangeInclusive<Key> {
+fn keys_of(name: PartName) -> RangeInclusive<RangeKey> {
     (name, 0)..=(name, usize::MAX)
 }
 
@@ -87,13 +87,13 @@ impl Queue {
     }
 
     /// Queues a range. If it is already queued, it keeps the earlier of the two ranks.
-    pub(super) fn insert(&mut self, key: Key, mut queued: QueuedRange) {
+    pub(super) fn insert(&mut self, key: RangeKey, mut queued: QueuedRange) {
         queued.rank = self.remove(key).map_or(queued.rank, |it| it.rank.min(queued.rank));
         self.order.insert(queued.rank, key);
         self.ready.insert(key, queued);
     }
 
-    pub(super) fn remove(&mut self, key: Key) -> Option<QueuedRange> {
+    pub(super) fn remove(&mut self, key: RangeKey) -> Option<QueuedRange> {
         let queued = self.ready.remove(&key).or_else(|| self.suspended.remove(&key))?;
         self.order.remove(&queued.rank);
         Some(queued)
@@ -109,18 +109,18 @@ impl Queue {
 
     /// Returns the range to send the next piece from. That is normally the first in the sending order. But if a much
     /// shorter part is queued, it gets every second piece, so that a small value does not wait for a huge one.
-    pub(super) fn front(&self) -> Option<(Key, &QueuedRange)> {
+    pub(super) fn next_range(&self) -> Option<(RangeKey, &QueuedRange)> {
         let (first, shortest) = (self.order.values().next()?, self.ready.keys().next()?);
         let ((first_name, _), (shortest_name, _)) = (first, shortest);
         let overtakes =
-            !self.has_overtaken && shortest_name.bytes <= first_name.bytes / OVERTAKING_RATIO;
+            !self.last_piece_overtook && shortest_name.bytes <= first_name.bytes / OVERTAKING_RATIO;
         let key = *if overtakes { shortest } else { first };
         Some((key, self.ready.get(&key)?))
     }
 
     /// Records that a range was sent up to `next_offset`, and removes it if it is complete.
-    pub(super) fn advance(&mut self, key @ (_, end): Key, next_offset: usize) {
-        self.has_overtaken = self.order.values().next() != Some(&key);
+    pub(super) fn advance(&mut self, key @ (_, end): RangeKey, next_offset: usize) {
+        self.last_piece_overtook = self.order.values().next() != Some(&key);
         match self.ready.get_mut(&key) {
             Some(queued) if next_offset < end => queued.next_offset = next_offset,
             _ => drop(self.remove(key)),
@@ -128,7 +128,7 @@ impl Queue {
     }
 
     /// Sets a stripe aside until [`Self::resume`].
-    pub(super) fn suspend(&mut self, key: Key) {
+    pub(super) fn suspend(&mut self, key: RangeKey) {
         if let Some(queued) = self.remove(key) {
             self.suspended.insert(key, queued);
         }
@@ -136,12 +136,12 @@ impl Queue {
 
     /// Requeues the suspended stripes of a part after more of it has arrived. Returns whether there were any.
     pub(super) fn resume(&mut self, name: PartName) -> bool {
-        let before = self.suspended.len();
+        let suspended_count_before = self.suspended.len();
         for (key, queued) in self.suspended.extract_if(keys_of(name), |_, _| true) {
             self.order.insert(queued.rank, key);
             self.ready.insert(key, queued);
         }
-        self.suspended.len() < before
+        self.suspended.len() < suspended_count_before
     }
 
     /// Drops the suspended stripes whose part this node is not receiving, because nothing would ever resume them.

@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use super::cache::{Cache, Part, PartName, lifetime};
 use super::frame::{Frame, Kind, Offer, Piece, Segment};
-use super::sending::{CLIENT_BYTES_MAX, OFFERS_MAX, Sending};
+use super::sending::{OFFERED_CLIENT_BYTES_MAX, OFFERS_MAX, Sending};
 use super::stripes::{Assembly, StripeRoutes};
 use super::{Actions, WAIT_MAX};
 use crate::protocol::model::id::{NodeId, ShardId};
@@ -30,14 +30,14 @@ const MESSAGE_BYTES_MAX: usize = 72 << 20;
 
 /// The maximum bytes that parked messages contain inline or have requested. A part that several of them need counts
 /// only for the one that requested it.
-const PARKED_BYTES_MAX: usize = 2 * CLIENT_BYTES_MAX;
+const PARKED_BYTES_MAX: usize = 2 * OFFERED_CLIENT_BYTES_MAX;
 
 /// The maximum number of parked messages, from all peers together.
 const PARKED_MESSAGES_MAX: usize = 4 * OFFERS_MAX;
 
 /// If a source keeps sending other parts, but no piece of one part for this many stall timeouts, that part is requested
 /// again.
-const STALLS_BEFORE_REPEAT: u32 = 3;
+const STALL_TIMEOUTS_BEFORE_REPEAT: u32 = 3;
 
 /// If a forwarder sends nothing for this long, its stripe may be requested from the source instead, even if only a
 /// little of the stripe is missing.
@@ -57,7 +57,7 @@ pub(super) struct Receiving {
     /// The incomplete messages, keyed in order of arrival.
     parked: BTreeMap<u64, ParkedMessage>,
     parked_bytes: usize,
-    last_key: u64,
+    last_parked_key: u64,
     fetches: BTreeMap<PartName, Fetch>,
     /// When each peer last sent a piece.
     last_piece_at: BTreeMap<NodeId, Time>,
@@ -76,10 +76,10 @@ struct ParkedMessage {
     /// Whether the sender's link supports stripes.
     supports_stripes: bool,
     /// How long the message's parts stay cached.
-    lifetime: Duration,
+    cache_lifetime: Duration,
     parked_at: Time,
     /// How much this message has added to `parked_bytes`.
-    bytes: usize,
+    charged_bytes: usize,
     offer: Offer,
     parts: BTreeMap<PartName, Arc<Part>>,
     /// The parts that have not arrived. Names sort by length, so the last is the largest part.
@@ -91,11 +91,11 @@ struct ParkedMessage {
 struct Fetch {
     assembly: Assembly,
     source: NodeId,
-    began: Time,
+    began_at: Time,
     /// When the part was last requested, or a piece of it last arrived.
-    last_activity: Time,
+    active_at: Time,
     /// The keys of the parked messages that need the part.
-    waiters: BTreeSet<u64>,
+    parked_keys: BTreeSet<u64>,
 }
 
 impl ArrivedMessage {
@@ -104,7 +104,7 @@ impl ArrivedMessage {
     }
 
     /// Returns the message exactly as the sender encoded it.
-    pub(crate) fn restore(self) -> Vec<u8> {
+    pub(crate) fn into_encoded(self) -> Vec<u8> {
         self.segments.concat()
     }
 }
@@ -116,7 +116,7 @@ impl ParkedMessage {
 
     /// Adds a complete part to the message and to the cache.
     fn add_part(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache) {
-        let cached = cache.insert(now, part, self.lifetime);
+        let cached = cache.insert(now, part, self.cache_lifetime);
         cached.add_holder(self.from);
         cached.is_staged |= self.offer.kind == Kind::Stage;
         self.parts.insert(part.name, Arc::clone(&cached.part));
@@ -133,14 +133,14 @@ impl ParkedMessage {
     fn deliver(self, actions: &mut Actions) {
         self.send_done(actions);
         let Self { from, offer: Offer { kind, segments, .. }, parts, .. } = self;
-        let restore = |segment| match segment {
+        let segment_bytes = |segment| match segment {
             Segment::Inline(bytes) => Some(bytes),
             Segment::Named(name) | Segment::Carried(name, _) => {
                 Some(parts.get(&name)?.bytes.clone())
             }
         };
         if kind != Kind::Stage
-            && let Some(segments) = segments.into_iter().map(restore).collect()
+            && let Some(segments) = segments.into_iter().map(segment_bytes).collect()
         {
             actions.arrived.push(ArrivedMessage { from, kind, segments });
         }
@@ -150,9 +150,10 @@ impl ParkedMessage {
 impl Fetch {
     /// Returns the id of the source's offer, which is needed to request single stripes from it (`Frame::WantRange`).
     /// Returns `None` if the part is not striped, or the source does not support stripes.
-    fn striped_offer(&self, parked: &BTreeMap<u64, ParkedMessage>) -> Option<u64> {
-        let waiters = self.waiters.iter().filter_map(|key| parked.get(key));
-        let mut from_source = waiters.filter(|it| it.from == self.source && it.supports_stripes);
+    fn striped_offer_id(&self, parked: &BTreeMap<u64, ParkedMessage>) -> Option<u64> {
+        let waiting_messages = self.parked_keys.iter().filter_map(|key| parked.get(key));
+        let mut from_source =
+            waiting_messages.filter(|it| it.from == self.source && it.supports_stripes);
         from_source.find_map(|it| it.offer.id).filter(|_| self.assembly.is_striped())
     }
 
@@ -166,9 +167,9 @@ impl Fetch {
 
     /// Returns when the fetch began or last received bytes, or when its source last sent a piece of any part, whichever
     /// is latest.
-    fn last_progress(&self, last_piece_at: &BTreeMap<NodeId, Time>) -> Time {
-        let last_received = self.assembly.last_received();
-        last_piece_at.get(&self.source).map_or(last_received, |at| last_received.max(*at))
+    fn progressed_at(&self, last_piece_at: &BTreeMap<NodeId, Time>) -> Time {
+        let received_at = self.assembly.received_at();
+        last_piece_at.get(&self.source).map_or(received_at, |at| received_at.max(*at))
     }
 }
 
@@ -225,9 +226,9 @@ impl Receiving {
             from,
             stall_timeout,
             supports_stripes,
-            lifetime,
+            cache_lifetime: lifetime,
             parked_at: now,
-            bytes: inline_bytes,
+            charged_bytes: inline_bytes,
             offer,
             parts,
             missing,
@@ -261,28 +262,28 @@ impl Receiving {
         }
         let is_silent = |fetch: &Fetch| {
             let last_piece_at = self.last_piece_at.get(&fetch.source);
-            let active_at =
-                last_piece_at.map_or(fetch.last_activity, |at| fetch.last_activity.max(*at));
+            let active_at = last_piece_at.map_or(fetch.active_at, |at| fetch.active_at.max(*at));
             now.since(active_at) >= parked.stall_timeout / 2
         };
         let has_silent_source =
             parked.missing.iter().filter_map(|name| self.fetches.get(name)).any(is_silent);
-        self.last_key += 1;
-        let mut wanted = Vec::new();
+        self.last_parked_key += 1;
+        let mut new_fetches = Vec::new();
         for name in &parked.missing {
             let fetch = self.fetches.entry(*name).or_insert_with(|| {
-                wanted.push(*name);
-                parked.bytes += name.bytes;
-                let (assembly, waiters) = (Assembly::new(now, name.bytes, routes), BTreeSet::new());
-                Fetch { assembly, source: parked.from, began: now, last_activity: now, waiters }
+                new_fetches.push(*name);
+                parked.charged_bytes += name.bytes;
+                let (assembly, parked_keys) =
+                    (Assembly::new(now, name.bytes, routes), BTreeSet::new());
+                Fetch { assembly, source: parked.from, began_at: now, active_at: now, parked_keys }
             });
-            fetch.waiters.insert(self.last_key);
+            fetch.parked_keys.insert(self.last_parked_key);
         }
         let source = parked.from;
-        self.parked_bytes += parked.bytes;
-        self.parked.insert(self.last_key, parked);
-        self.request_parts(source, &wanted, actions);
-        self.request_forwarded_stripes(wanted, actions);
+        self.parked_bytes += parked.charged_bytes;
+        self.parked.insert(self.last_parked_key, parked);
+        self.request_parts(source, &new_fetches, actions);
+        self.request_forwarded_stripes(new_fetches, actions);
         // This message needs a part that is already being fetched from a source that has gone silent. The message's
         // sender has that part too, so run `tick` now, which switches to another source.
         if has_silent_source {
@@ -295,14 +296,14 @@ impl Receiving {
     fn is_retransmission(&self, parked: &ParkedMessage) -> bool {
         let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
         let mut others =
-            fetch.into_iter().flat_map(|it| &it.waiters).filter_map(|key| self.parked.get(key));
+            fetch.into_iter().flat_map(|it| &it.parked_keys).filter_map(|key| self.parked.get(key));
         parked.offer.kind == Kind::Log
             && others.any(|it| it.offer.segments == parked.offer.segments)
     }
 
     /// Asks the forwarders for their stripes of these parts.
-    fn request_forwarded_stripes(&self, wanted: Vec<PartName>, actions: &mut Actions) {
-        for name in wanted {
+    fn request_forwarded_stripes(&self, names: Vec<PartName>, actions: &mut Actions) {
+        for name in names {
             for stripe in self.assembly(name).into_iter().flat_map(Assembly::incomplete_stripes) {
                 if let Some(forwarder) = stripe.forwarder {
                     actions.send_control(forwarder, &Frame::Forward(name, stripe.missing.clone()));
@@ -316,9 +317,9 @@ impl Receiving {
     fn request_parts(&self, source: NodeId, names: &[PartName], actions: &mut Actions) {
         let mut unstriped = Vec::new();
         for (name, fetch) in names.iter().filter_map(|it| self.fetches.get_key_value(it)) {
-            if let Some(offer) = fetch.striped_offer(&self.parked) {
+            if let Some(offer_id) = fetch.striped_offer_id(&self.parked) {
                 for range in fetch.ranges_from_source() {
-                    actions.send_control(source, &Frame::WantRange(offer, *name, range));
+                    actions.send_control(source, &Frame::WantRange(offer_id, *name, range));
                 }
             } else {
                 let first_gap =
@@ -334,14 +335,14 @@ impl Receiving {
     /// Requests a lagging forwarder's stripe from the source instead, so that the source does not sit idle.
     fn reassign_lagging_stripe(&mut self, now: Time, name: PartName, actions: &mut Actions) {
         if let Some(fetch) = self.fetches.get_mut(&name)
-            && let Some(offer) = fetch.striped_offer(&self.parked)
-            && let Some((forwarder, rest)) =
+            && let Some(offer_id) = fetch.striped_offer_id(&self.parked)
+            && let Some((forwarder, missing)) =
                 fetch.assembly.reassign_lagging_stripe(now, FORWARDER_TIMEOUT)
         {
-            fetch.last_activity = now;
+            fetch.active_at = now;
             // An empty range cancels the request.
-            actions.send_control(forwarder, &Frame::Forward(name, rest.end..rest.end));
-            actions.send_control(fetch.source, &Frame::WantRange(offer, name, rest));
+            actions.send_control(forwarder, &Frame::Forward(name, missing.end..missing.end));
+            actions.send_control(fetch.source, &Frame::WantRange(offer_id, name, missing));
         }
     }
 
@@ -361,9 +362,9 @@ impl Receiving {
             fetch.source == from
                 || fetch.assembly.incomplete_stripes().any(|stripe| stripe.forwarder == Some(from))
         });
-        let added = fetch.as_mut().map_or(0, |it| it.assembly.add(now, offset, &bytes));
+        let new_bytes = fetch.as_mut().map_or(0, |it| it.assembly.add(now, offset, &bytes));
         if let Some(fetch) = &fetch {
-            *self.arrived_bytes.entry(fetch.source).or_default() += added as u64;
+            *self.arrived_bytes.entry(fetch.source).or_default() += new_bytes as u64;
         }
         self.last_piece_at.insert(from, now);
         if let Some(mark) = mark {
@@ -374,24 +375,26 @@ impl Receiving {
                 &Frame::Ack { mark, unwanted: (!is_wanted).then_some(name), arrived },
             );
         }
-        let Some(fetch) = fetch.filter(|_| added > 0) else { return };
-        fetch.last_activity = now;
-        if let Some(offer) = fetch.striped_offer(&self.parked).filter(|_| fetch.source == from) {
+        let Some(fetch) = fetch.filter(|_| new_bytes > 0) else { return };
+        fetch.active_at = now;
+        if let Some(offer_id) =
+            fetch.striped_offer_id(&self.parked).filter(|_| fetch.source == from)
+        {
             // Request the rest of each affected stripe from its new sender. A `Forward` with an empty range cancels it
             // at the old one.
-            for (forwarder, rest) in fetch.assembly.set_source_only(now, is_source_only) {
-                let cancel = Frame::Forward(name, rest.end..rest.end);
+            for (forwarder, missing) in fetch.assembly.set_source_only(now, is_source_only) {
+                let cancel = Frame::Forward(name, missing.end..missing.end);
                 let (for_source, for_forwarder) = if is_source_only {
-                    (Frame::WantRange(offer, name, rest), cancel)
+                    (Frame::WantRange(offer_id, name, missing), cancel)
                 } else {
-                    (cancel, Frame::Forward(name, rest))
+                    (cancel, Frame::Forward(name, missing))
                 };
                 actions.send_control(from, &for_source);
                 actions.send_control(forwarder, &for_forwarder);
             }
         }
         let (source, is_striped) = (fetch.source, fetch.assembly.is_striped());
-        let Some(assembled) = fetch.assembly.finish(now) else {
+        let Some(assembled) = fetch.assembly.take_if_complete(now) else {
             return self.reassign_lagging_stripe(now, name, actions);
         };
         match Part::received(name, assembled) {
@@ -412,13 +415,13 @@ impl Receiving {
         cache: &mut Cache,
         actions: &mut Actions,
     ) {
-        for key in self.fetches.remove(&part.name).into_iter().flat_map(|it| it.waiters) {
+        for key in self.fetches.remove(&part.name).into_iter().flat_map(|it| it.parked_keys) {
             let Some(parked) = self.parked.get_mut(&key) else { continue };
             parked.add_part(now, part, cache);
             if parked.missing.is_empty()
                 && let Some(parked) = self.parked.remove(&key)
             {
-                self.parked_bytes -= parked.bytes;
+                self.parked_bytes -= parked.charged_bytes;
                 parked.deliver(actions);
             }
         }
@@ -437,8 +440,10 @@ impl Receiving {
     }
 
     /// Drops the parked messages whose offers `from` has withdrawn.
-    pub(super) fn on_withdrawn(&mut self, from: NodeId, offers: &BTreeSet<u64>) {
-        self.drop_where(|it| it.from == from && it.offer.id.is_some_and(|id| offers.contains(&id)));
+    pub(super) fn on_withdrawn(&mut self, from: NodeId, offer_ids: &BTreeSet<u64>) {
+        self.drop_where(|it| {
+            it.from == from && it.offer.id.is_some_and(|id| offer_ids.contains(&id))
+        });
     }
 
     /// Returns (source, size, missing bytes) of the largest part that the shard's oldest parked delta lacks.
@@ -476,10 +481,10 @@ impl Receiving {
     /// Drops parked messages, and the fetches that no remaining message needs.
     fn drop_where(&mut self, should_drop: impl Fn(&ParkedMessage) -> bool) {
         let dropped = self.parked.extract_if(.., |_, it| should_drop(it));
-        self.parked_bytes -= dropped.map(|(_, it)| it.bytes).sum::<usize>();
+        self.parked_bytes -= dropped.map(|(_, it)| it.charged_bytes).sum::<usize>();
         self.fetches.retain(|_, fetch| {
-            fetch.waiters.retain(|key| self.parked.contains_key(key));
-            !fetch.waiters.is_empty()
+            fetch.parked_keys.retain(|key| self.parked.contains_key(key));
+            !fetch.parked_keys.is_empty()
         });
     }
 
@@ -487,19 +492,19 @@ impl Receiving {
     /// part's source has gone silent or disconnected, the next peer that has offered the part becomes its source.
     pub(super) fn tick(&mut self, now: Time, actions: &mut Actions) {
         self.drop_where(|it| now.since(it.parked_at) >= WAIT_MAX);
-        let mut wanted = BTreeMap::<_, Vec<_>>::new();
+        let mut stalled_by_source = BTreeMap::<_, Vec<_>>::new();
         for (name, fetch) in &mut self.fetches {
-            let waiters = || fetch.waiters.iter().filter_map(|key| self.parked.get(key));
+            let waiting_messages =
+                || fetch.parked_keys.iter().filter_map(|key| self.parked.get(key));
             let last_piece_at = self.last_piece_at.get(&fetch.source);
-            let silence = now.since(
-                last_piece_at.map_or(fetch.last_activity, |at| fetch.last_activity.max(*at)),
-            );
-            let from_active_source = waiters()
+            let silence =
+                now.since(last_piece_at.map_or(fetch.active_at, |at| fetch.active_at.max(*at)));
+            let message_of_active_source = waiting_messages()
                 .find(|parked| parked.from == fetch.source && silence < parked.stall_timeout / 2);
-            match from_active_source {
+            match message_of_active_source {
                 Some(parked)
-                    if now.since(fetch.last_activity)
-                        < STALLS_BEFORE_REPEAT * parked.stall_timeout =>
+                    if now.since(fetch.active_at)
+                        < STALL_TIMEOUTS_BEFORE_REPEAT * parked.stall_timeout =>
                 {
                     continue;
                 }
@@ -508,15 +513,15 @@ impl Receiving {
                 Some(_) => {}
                 None => {
                     // Take the peer with the next higher id, wrapping around.
-                    let senders = waiters().map(|parked| parked.from);
-                    let next = senders.min_by_key(|peer| (*peer <= fetch.source, *peer));
-                    fetch.source = next.unwrap_or(fetch.source);
+                    let senders = waiting_messages().map(|parked| parked.from);
+                    let next_source = senders.min_by_key(|peer| (*peer <= fetch.source, *peer));
+                    fetch.source = next_source.unwrap_or(fetch.source);
                 }
             }
-            fetch.last_activity = now;
-            wanted.entry(fetch.source).or_default().push((fetch.began, *name));
+            fetch.active_at = now;
+            stalled_by_source.entry(fetch.source).or_default().push((fetch.began_at, *name));
         }
-        for (peer, mut parts) in wanted {
+        for (peer, mut parts) in stalled_by_source {
             // Request the oldest fetches first.
             parts.sort_unstable();
             self.request_parts(
@@ -535,8 +540,8 @@ impl Receiving {
     pub(super) fn active_messages(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
         self.parked.values().filter_map(move |parked| {
             let fetch = self.fetches.get(parked.missing.last()?)?;
-            let last_progress = fetch.last_progress(&self.last_piece_at);
-            (now.since(last_progress) < parked.stall_timeout / 2)
+            let progressed_at = fetch.progressed_at(&self.last_piece_at);
+            (now.since(progressed_at) < parked.stall_timeout / 2)
                 .then_some((parked.offer.shard, parked.offer.kind))
         })
     }

@@ -42,7 +42,7 @@ const LAG_DIVISOR: usize = 4;
 ///
 /// This much is first subtracted from the head start. If the measurement was that short, the source is fast, and will
 /// send the rest sooner than forwarders that have only just begun.
-const HEAD_START_IGNORED: Duration = Duration::from_millis(20);
+const SHORT_PROBE_TIME: Duration = Duration::from_millis(20);
 
 /// Assigns a forwarder to each stripe of a message's large parts.
 #[derive(Debug, Serialize, Deserialize)]
@@ -75,8 +75,8 @@ pub(super) struct Assembly {
     stripes: Vec<Stripe>,
     /// When this node began to fetch all stripes from the source, or `None` while it may use forwarders.
     source_only_since: Option<Time>,
-    /// Until this time a stripe does not count as lagging, however much of it is missing; see `HEAD_START_IGNORED`.
-    grace_until: Time,
+    /// Until this time a stripe does not count as lagging, however much of it is missing; see `SHORT_PROBE_TIME`.
+    lag_grace_until: Time,
 }
 
 /// A range of a part, which arrives from front to back.
@@ -89,12 +89,12 @@ pub(super) struct Stripe {
     pub(super) forwarder: Option<NodeId>,
     /// The forwarder that the source assigned.
     planned_forwarder: Option<NodeId>,
-    last_received: Time,
+    received_at: Time,
 }
 
 /// Returns the receivers that should exchange a part of size `bytes`, or none if striping would gain nothing. It gains
 /// something only if at least two of them would take long to get a whole copy.
-pub(super) fn forwarders(
+pub(super) fn choose_forwarders(
     now: Time,
     links: &BTreeMap<NodeId, Sending>,
     receivers: &[NodeId],
@@ -106,7 +106,7 @@ pub(super) fn forwarders(
     let linked = receivers.iter().filter_map(|peer| links.get_key_value(peer));
     let eligible = linked.filter(|(_, link)| link.should_stripe(now));
     let is_worthwhile =
-        eligible.clone().filter(|(_, link)| bytes > link.quick_bytes()).count() >= 2;
+        eligible.clone().filter(|(_, link)| bytes > link.quick_part_bytes_max()).count() >= 2;
     eligible.filter(|_| is_worthwhile).map(|(peer, _)| *peer).collect()
 }
 
@@ -120,10 +120,10 @@ pub(super) fn catch_up_forwarders(
     to: NodeId,
     outline: &Outline,
 ) -> Vec<NodeId> {
-    let large = outline.names().filter(|it| it.bytes >= STRIPED_BYTES_MIN);
+    let large_parts = outline.part_names().filter(|it| it.bytes >= STRIPED_BYTES_MIN);
     let is_eligible = |peer: &NodeId| links.get(peer).is_some_and(|it| it.should_stripe(now));
     let caching_peers = BTreeSet::from_iter(
-        large.flat_map(|it| cache.holders(it)).filter(|it| **it != to && is_eligible(it)),
+        large_parts.flat_map(|it| cache.holders(it)).filter(|it| **it != to && is_eligible(it)),
     );
     if caching_peers.is_empty() || !is_eligible(&to) {
         return Vec::new();
@@ -136,11 +136,12 @@ impl Striping {
     /// stripe whose forwarder has no direct link to it, or is too old to forward.
     pub(super) fn routes(self, links: &BTreeMap<NodeId, Sending>) -> StripeRoutes {
         let Self { forwarders, receiver_index, is_source_only } = self;
-        let usable = |(index, peer)| {
-            (index != receiver_index && links.get(&peer).is_some_and(Sending::allows_stripes))
+        let usable_forwarder = |(index, peer)| {
+            (index != receiver_index && links.get(&peer).is_some_and(Sending::can_be_forwarder))
                 .then_some(peer)
         };
-        let forwarders = forwarders.into_iter().take(STRIPES_MAX).enumerate().map(usable).collect();
+        let forwarders =
+            forwarders.into_iter().take(STRIPES_MAX).enumerate().map(usable_forwarder).collect();
         StripeRoutes { forwarders, receiver_index, is_source_only }
     }
 }
@@ -152,25 +153,26 @@ impl Assembly {
         length: usize,
         StripeRoutes { forwarders, receiver_index, is_source_only }: &StripeRoutes,
     ) -> Self {
-        let count = if length < STRIPED_BYTES_MIN { 1 } else { forwarders.len().max(1) };
-        let boundary = |index: usize| length.min(index * length.div_ceil(count));
+        let stripe_count = if length < STRIPED_BYTES_MIN { 1 } else { forwarders.len().max(1) };
+        let boundary = |index: usize| length.min(index * length.div_ceil(stripe_count));
         let planned_forwarder =
-            |index: usize| forwarders.get(index).copied().flatten().filter(|_| count > 1);
+            |index: usize| forwarders.get(index).copied().flatten().filter(|_| stripe_count > 1);
         let stripe = |index| Stripe {
             start: boundary(index),
             missing: boundary(index)..boundary(index + 1),
             forwarder: planned_forwarder(index).filter(|_| !is_source_only),
             planned_forwarder: planned_forwarder(index),
-            last_received: now,
+            received_at: now,
         };
-        let stripes =
-            (0..count).map(|index| stripe((index + receiver_index % count) % count)).collect();
+        let stripes = (0..stripe_count)
+            .map(|index| stripe((index + receiver_index % stripe_count) % stripe_count))
+            .collect();
         Self {
             length,
             bytes: Vec::new(),
             stripes,
             source_only_since: is_source_only.then_some(now),
-            grace_until: now,
+            lag_grace_until: now,
         }
     }
 
@@ -179,8 +181,8 @@ impl Assembly {
     }
 
     /// Returns when the assembly began or last received bytes.
-    pub(super) fn last_received(&self) -> Time {
-        self.stripes.iter().map(|it| it.last_received).max().unwrap_or_default()
+    pub(super) fn received_at(&self) -> Time {
+        self.stripes.iter().map(|it| it.received_at).max().unwrap_or_default()
     }
 
     pub(super) fn incomplete_stripes(&self) -> impl Iterator<Item = &Stripe> {
@@ -189,15 +191,15 @@ impl Assembly {
 
     /// Stores the bytes of a piece that continue a stripe, regardless of their sender. Returns how many were new.
     pub(super) fn add(&mut self, now: Time, offset: usize, bytes: &[u8]) -> usize {
-        let (piece, mut added) = (offset..offset.saturating_add(bytes.len()), 0);
+        let (piece, mut new_bytes) = (offset..offset.saturating_add(bytes.len()), 0);
         self.bytes.resize(self.length, 0);
         for stripe in self.stripes.iter_mut().filter(|it| piece.contains(&it.missing.start)) {
             let (start, end) = (stripe.missing.start, stripe.missing.end.min(piece.end));
             self.bytes[start..end].copy_from_slice(&bytes[start - offset..end - offset]);
-            (stripe.missing.start, stripe.last_received) = (end, now);
-            added += end - start;
+            (stripe.missing.start, stripe.received_at) = (end, now);
+            new_bytes += end - start;
         }
-        added
+        new_bytes
     }
 
     /// Switches between fetching all stripes from the source (`is_source_only`) and fetching them from their planned
@@ -213,14 +215,14 @@ impl Assembly {
         if let Some(since) =
             std::mem::replace(&mut self.source_only_since, is_source_only.then_some(now))
         {
-            self.grace_until = now + 2 * now.since(since).saturating_sub(HEAD_START_IGNORED);
+            self.lag_grace_until = now + 2 * now.since(since).saturating_sub(SHORT_PROBE_TIME);
         }
         let reassigned = self
             .stripes
             .iter_mut()
             .filter(|it| !it.missing.is_empty() && it.forwarder.is_some() == is_source_only);
         Vec::from_iter(reassigned.filter_map(|stripe| {
-            (stripe.forwarder, stripe.last_received) =
+            (stripe.forwarder, stripe.received_at) =
                 (stripe.planned_forwarder.filter(|_| !is_source_only), now);
             Some((stripe.planned_forwarder?, stripe.missing.clone()))
         }))
@@ -235,7 +237,7 @@ impl Assembly {
 
     /// Takes the part's bytes if they are complete, and resets the assembly to one empty stripe. If the caller then
     /// finds the bytes damaged, it fetches the whole part again without forwarders.
-    pub(super) fn finish(&mut self, now: Time) -> Option<Bytes> {
+    pub(super) fn take_if_complete(&mut self, now: Time) -> Option<Bytes> {
         let is_complete = self.incomplete_stripes().next().is_none();
         is_complete.then(|| {
             std::mem::replace(self, Self::new(now, self.length, &StripeRoutes::default()))
@@ -257,8 +259,8 @@ impl Assembly {
         }
         let is_lagging = |stripe: &&mut Stripe| {
             stripe.missing.len() > (stripe.missing.end - stripe.start) / LAG_DIVISOR
-                && self.grace_until <= now
-                || !stripe.missing.is_empty() && now.since(stripe.last_received) >= timeout
+                && self.lag_grace_until <= now
+                || !stripe.missing.is_empty() && now.since(stripe.received_at) >= timeout
         };
         let stripe =
             self.stripes.iter_mut().filter(is_lagging).max_by_key(|it| it.missing.len())?;

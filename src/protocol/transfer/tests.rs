@@ -41,7 +41,7 @@ impl Mesh {
     fn offer(&mut self, from: usize, message: &Bytes) -> Receipt {
         let mut splitter = MessageSplitter::new(SHARD, Kind::Reply, message);
         splitter.split_replies(message);
-        let outline = self.nodes[from].outline(splitter.split_rest().unwrap());
+        let outline = self.nodes[from].build_outline(splitter.split_rest().unwrap());
         let (frame, receipt) = self.nodes[from].offer(self.now, NodeId(0), &outline).unwrap();
         self.frames.push_back((from, 0, frame));
         receipt
@@ -56,13 +56,14 @@ impl Mesh {
         let (writer, receivers) = (&self.nodes[0], Vec::from_iter((1..NODES as u128).map(NodeId)));
         // Unless it is to be measured, set the rate of whole copies to 0, so that stripes always count as faster.
         for link in writer.0.lock().links.values_mut().filter(|_| !self.measures_whole_copies) {
-            link.trial_stats.set_rate(self.now, 0, TICK);
+            link.trial_stats.set_whole_copy_rate(self.now, 0, TICK);
         }
         let forwarders =
             ShardTransfers::new(writer, SHARD).forwarders(self.now, &receivers, message.len());
         let mut splitter = MessageSplitter::new(SHARD, Kind::Push, message);
         splitter.split_replies(message);
-        let outline = writer.outline(splitter.split_rest().unwrap()).striped(&forwarders);
+        let outline =
+            writer.build_outline(splitter.split_rest().unwrap()).with_forwarders(&forwarders);
         for to in receivers {
             self.frames.push_back((
                 0,
@@ -85,7 +86,8 @@ impl Mesh {
                         .receive(self.now, NodeId(from as u128), &frame)
                         .unwrap_or_default();
                     self.send(to, actions.send);
-                    self.arrived.extend(actions.arrived.into_iter().map(ArrivedMessage::restore));
+                    self.arrived
+                        .extend(actions.arrived.into_iter().map(ArrivedMessage::into_encoded));
                 }
             }
             self.now = self.now + TICK;
@@ -154,7 +156,7 @@ fn offers_to_a_silent_peer_follow_the_memory_limit() {
         let message = message(0, &[vec![number; mebibytes << 20].into()]);
         let mut splitter = MessageSplitter::new(SHARD, kind, &message);
         splitter.split_replies(&message);
-        node.offer(Time::START, NodeId(0), &node.outline(splitter.split_rest().unwrap()))
+        node.offer(Time::START, NodeId(0), &node.build_outline(splitter.split_rest().unwrap()))
             .map(|it| it.1)
     };
     // The limit ignores a log entry that is sent ahead of its proposal (`Stage`), and the largest other offer.
@@ -163,7 +165,7 @@ fn offers_to_a_silent_peer_follow_the_memory_limit() {
     // Further offers may wait for the peer up to an eighth of the memory limit, 8 MiB.
     assert_eq!((0..10).filter_map(|_| offer(Kind::Log, 1)).count(), 8);
     // Replies to clients have a separate limit.
-    assert!(staged.is_open() && offer(Kind::Reply, 1).is_some());
+    assert!(staged.has_other_holder() && offer(Kind::Reply, 1).is_some());
 }
 
 #[test]
@@ -258,7 +260,7 @@ fn only_a_directly_linked_voter_fetches_missed_entries_from_the_other_holders() 
     let (node, message) = (Transfers::default(), message(0, &[value(1, 200_000)]));
     let mut splitter = MessageSplitter::new(SHARD, Kind::Log, &message);
     splitter.split_replies(&message);
-    let outline = node.outline(splitter.split_rest().unwrap());
+    let outline = node.build_outline(splitter.split_rest().unwrap());
     // The sender counts each peer to which it has offered a part as a holder of that part. Node 1 is the first, so
     // there is no other holder to fetch from. Node 2's link is not direct. Only node 3 gets stripes.
     let is_striped = [(1, true), (2, false), (3, true)].map(|(peer, is_direct)| {
@@ -275,7 +277,7 @@ fn an_entry_is_in_transit_only_while_its_own_parts_are_being_sent() {
     let mut shard = ShardTransfers::new(&node, SHARD);
     let [own, other] = [1, 2].map(|seed| {
         let operation = Operation::set("key", &value(seed, 200_000)[..], Expiry::None).encode();
-        shard.outline(Time::START, &message(0, &[operation.into()]), &[]).unwrap()
+        shard.outline_entry(Time::START, &message(0, &[operation.into()]), &[]).unwrap()
     });
     shard.stage(at(1), peer, &own).unwrap();
     // The peer answers the offer of `own` with a request for its part, and the node begins to send that.
@@ -326,7 +328,7 @@ fn a_value_is_the_same_part_in_every_command() {
     for operation in operations {
         let entry = message(0, &[operation.encode().into()]);
         let outline = ShardTransfers::new(&Transfers::default(), SHARD)
-            .outline(Time::START, &entry, &[])
+            .outline_entry(Time::START, &entry, &[])
             .unwrap();
         assert!(outline.parts.iter().map(|(_, part)| &part.bytes).eq([&value]));
     }
@@ -405,7 +407,7 @@ fn an_overwritten_push_is_withdrawn_unless_it_has_started_or_its_part_is_offered
         let cells = Subject::Cells([Dot { origin: Origin(1), seq }].into());
         let mut splitter = MessageSplitter::new(SHARD, Kind::Push, message).with_subject(cells);
         splitter.split_replies(message);
-        let outline = mesh.nodes[1].outline(splitter.split_rest().unwrap());
+        let outline = mesh.nodes[1].build_outline(splitter.split_rest().unwrap());
         let (frame, _) = mesh.nodes[1].offer(mesh.now, NodeId(0), &outline).unwrap();
         mesh.frames.push_back((1, 0, frame));
     }

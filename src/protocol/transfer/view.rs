@@ -37,66 +37,71 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(crate) struct ShardTransfers {
     /// The node's transfers and this shard's id, or `None` if no `Transfers` is attached.
-    node: Option<(Transfers, ShardId)>,
+    attached: Option<(Transfers, ShardId)>,
     /// Frames for the shard's caller to send.
     outbox: Vec<Packet>,
 }
 
 impl ShardTransfers {
     pub(crate) fn new(transfers: &Transfers, shard: ShardId) -> Self {
-        Self { node: Some((transfers.clone(), shard)), outbox: Vec::new() }
+        Self { attached: Some((transfers.clone(), shard)), outbox: Vec::new() }
     }
 
     pub(crate) fn is_attached(&self) -> bool {
-        self.node.is_some()
+        self.attached.is_some()
     }
 
-    /// Whether a request has timed out. `last_progress` is when the work that the request waits for last made progress,
+    /// Whether a request has timed out. `progressed_at` is when the work that the request waits for last made progress,
     /// as returned by one of the `*_at` methods below.
     ///
-    /// The request gets until `deadline`, or until `GRACE` after `last_progress` if that is later. A long command that
+    /// The request gets until `deadline`, or until `GRACE` after `progressed_at` if that is later. A long command that
     /// blocks this node counts as progress for every request. No request gets more than `WAIT_MAX` beyond `deadline`.
     pub(crate) fn is_overdue(
         &self,
         deadline: Time,
-        last_progress: Option<Time>,
+        progressed_at: Option<Time>,
         now: Time,
     ) -> bool {
-        // In `busy`, the key `None` stands for this node.
-        let own_busy_at = || self.with_state(|state, _| state.activity.busy.get(&None).copied());
+        // In `blocked_at`, the key `None` stands for this node.
+        let own_blocked_at =
+            || self.with_state(|state, _| state.activity.blocked_at.get(&None).copied());
         deadline <= now
             && (deadline + WAIT_MAX <= now
-                || last_progress.max(own_busy_at()).is_none_or(|at| at + GRACE <= now))
+                || progressed_at.max(own_blocked_at()).is_none_or(|at| at + GRACE <= now))
     }
 
     /// Returns when any transfer of the shard last made progress, here or between other nodes. Used for waits that may
     /// depend on any of them, as during a mode switch.
     pub(crate) fn progressed_at(&self) -> Option<Time> {
-        self.with_state(|state, shard| state.activity.last_progress.get(&shard).copied())
+        self.with_state(|state, shard| state.activity.progressed_at.get(&shard).copied())
     }
 
     /// Returns when this node last received bytes of log slots or deltas. Used by requests that wait for the node to
     /// catch up.
     pub(crate) fn fetched_at(&self) -> Option<Time> {
-        self.with_state(|state, shard| state.activity.last_fetch.get(&shard).copied())
+        self.with_state(|state, shard| state.activity.fetched_at.get(&shard).copied())
     }
 
     /// Returns when a long command last blocked `peer`.
-    pub(crate) fn busy_at(&self, peer: NodeId) -> Option<Time> {
-        self.with_state(|state, _| state.activity.busy.get(&Some(peer)).copied())
+    pub(crate) fn peer_blocked_at(&self, peer: NodeId) -> Option<Time> {
+        self.with_state(|state, _| state.activity.blocked_at.get(&Some(peer)).copied())
     }
 
     /// Returns when this node's request `id` to `peer` was last known to be under way: it was in transit, it waited at
     /// the peer, its reply was in transit, or a long command blocked the peer. A peer below wire level 26 does not
     /// report this, so progress of any of the shard's transfers counts instead.
     pub(crate) fn pending_at(&self, peer: NodeId, id: u64) -> Option<Time> {
-        let (supports_reports, reported) = self.with_state(|state, _| {
+        let (supports_reports, reported_at) = self.with_state(|state, _| {
             (
-                state.links.get(&peer).is_some_and(|it| it.supports_reports()),
+                state.links.get(&peer).is_some_and(|it| it.supports_progress_reports()),
                 state.activity.pending_at(id),
             )
         });
-        if supports_reports { reported.max(self.busy_at(peer)) } else { self.progressed_at() }
+        if supports_reports {
+            reported_at.max(self.peer_blocked_at(peer))
+        } else {
+            self.progressed_at()
+        }
     }
 
     /// Tells peers which of their `requests` are still waiting at this node, so that they extend those deadlines. Each
@@ -114,7 +119,7 @@ impl ShardTransfers {
         requests.for_each(|(peer, id)| reports.entry(peer).or_default().extend([id]));
         for (peer, ids) in reports {
             let supports_reports = self.with_state(|state, _| {
-                state.links.get(&peer).is_some_and(|it| it.supports_reports())
+                state.links.get(&peer).is_some_and(|it| it.supports_progress_reports())
             });
             if supports_reports {
                 self.outbox.push(Packet::control(peer, &Frame::Pending(ids)));
@@ -126,27 +131,27 @@ impl ShardTransfers {
     /// `is_still_stored` says whether the cell with a dot is still in the store. Returns whether other unsent pushes
     /// remain, so that the caller should check again later.
     pub(crate) fn withdraw_pushes(&mut self, is_still_stored: impl Fn(Dot) -> bool) -> bool {
-        let Some((transfers, shard)) = &self.node else { return false };
+        let Some((transfers, shard)) = &self.attached else { return false };
         let mut has_withdrawable = false;
         let links = &mut transfers.0.lock().links;
         // Receivers forward the stripes of a part to each other. So once a striped part has begun to go out to one
         // receiver, `mark_started` keeps it from being withdrawn from the others, unless they lag.
         let started_parts = BTreeSet::from_iter(links.values().flat_map(|it| it.started_parts()));
-        for (peer, link) in links.iter_mut().filter(|(_, link)| link.supports_reports()) {
+        for (peer, link) in links.iter_mut().filter(|(_, link)| link.supports_progress_reports()) {
             link.mark_started(&started_parts);
-            let offers = link.withdraw(*shard, &is_still_stored);
-            if !offers.is_empty() {
-                self.outbox.push(Packet::control(*peer, &Frame::Withdrawn(offers)));
+            let offer_ids = link.withdraw_pushes(*shard, &is_still_stored);
+            if !offer_ids.is_empty() {
+                self.outbox.push(Packet::control(*peer, &Frame::Withdrawn(offer_ids)));
             }
             has_withdrawable |= link.has_withdrawable();
         }
         has_withdrawable
     }
 
-    /// Whether a large request that was sent at `sent` is probably still in transit: it was sent, or one of the shard's
+    /// Whether a large request that was sent at `sent_at` is probably still in transit: it was sent, or one of the shard's
     /// transfers made progress, within the last `PROGRESS_TIMEOUT`.
-    pub(crate) fn is_likely_in_transit(&self, sent: Time, now: Time) -> bool {
-        now < sent.max(self.progressed_at().unwrap_or(sent)) + PROGRESS_TIMEOUT
+    pub(crate) fn is_likely_in_transit(&self, sent_at: Time, now: Time) -> bool {
+        now < sent_at.max(self.progressed_at().unwrap_or(sent_at)) + PROGRESS_TIMEOUT
     }
 
     /// Whether a message of one of these kinds is arriving.
@@ -177,7 +182,7 @@ impl ShardTransfers {
             state
                 .links
                 .get(&peer)
-                .is_some_and(|link| outline.names().any(|it| link.is_sending_part(now, it)))
+                .is_some_and(|link| outline.part_names().any(|it| link.is_sending_part(now, it)))
         })
     }
 
@@ -197,45 +202,50 @@ impl ShardTransfers {
     /// Returns those of the `receivers` that should each fetch only one stripe (range) of a value of size `bytes`, and
     /// forward it to the others. The list is empty if each receiver should get the whole value from this node.
     pub(crate) fn forwarders(&self, now: Time, receivers: &[NodeId], bytes: usize) -> Vec<NodeId> {
-        self.with_state(|state, _| stripes::forwarders(now, &state.links, receivers, bytes))
+        self.with_state(|state, _| stripes::choose_forwarders(now, &state.links, receivers, bytes))
     }
 
     /// Prepares a log entry for [`Self::stage`]: splits it into parts, and decides which of the `voters` forward
     /// stripes of them to each other. Returns `None` if the entry is too small to have any parts.
-    pub(crate) fn outline(&self, now: Time, entry: &Bytes, voters: &[NodeId]) -> Option<Outline> {
-        let (transfers, shard) = self.node.as_ref()?;
+    pub(crate) fn outline_entry(
+        &self,
+        now: Time,
+        entry: &Bytes,
+        voters: &[NodeId],
+    ) -> Option<Outline> {
+        let (transfers, shard) = self.attached.as_ref()?;
         let mut splitter = MessageSplitter::new(*shard, Kind::Stage, entry);
         splitter.split_entry(entry);
-        let outline = transfers.outline(splitter.split_rest()?);
-        let largest = outline.names().map(|it| it.bytes).max()?;
-        Some(outline.striped(&self.forwarders(now, voters, largest)))
+        let outline = transfers.build_outline(splitter.split_rest()?);
+        let largest_part_bytes = outline.part_names().map(|it| it.bytes).max()?;
+        Some(outline.with_forwarders(&self.forwarders(now, voters, largest_part_bytes)))
     }
 
     /// Sends a log entry to a peer's cache before it is proposed. The receipt shows when the peer has all of it.
     pub(crate) fn stage(&mut self, now: Time, to: NodeId, outline: &Outline) -> Option<Receipt> {
-        let (bytes, receipt) = self.node.as_ref()?.0.offer(now, to, outline)?;
+        let (bytes, receipt) = self.attached.as_ref()?.0.offer(now, to, outline)?;
         self.outbox.push(Packet { to, lane: Lane::Vote, bytes });
         Some(receipt)
     }
 
     pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
-        self.node.as_ref()?.0.round_trip(peer)
+        self.attached.as_ref()?.0.round_trip(peer)
     }
 
     /// Schedules pings to `peer` if its round-trip estimate may be too low. With `check_if_too_high`, it also does so
     /// if the estimate is only an upper bound.
     pub(crate) fn refine_round_trip(&self, peer: NodeId, check_if_too_high: bool) {
-        if let Some((transfers, _)) = &self.node
+        if let Some((transfers, _)) = &self.attached
             && let Some(link) = transfers.0.lock().links.get_mut(&peer)
         {
-            link.estimate.refine(check_if_too_high);
+            link.estimate.schedule_voter_echoes(check_if_too_high);
         }
     }
 
     /// Schedules periodic pings to `peer` until its round-trip estimate changes, so that a shorter round trip is
     /// noticed.
-    pub(crate) fn watch_for_fall(&self, peer: NodeId) {
-        if let Some((transfers, _)) = &self.node
+    pub(crate) fn watch_for_shorter_round_trip(&self, peer: NodeId) {
+        if let Some((transfers, _)) = &self.attached
             && let Some(link) = transfers.0.lock().links.get_mut(&peer)
         {
             link.estimate.watch_for_fall();
@@ -244,20 +254,23 @@ impl ShardTransfers {
 
     /// Returns the bytes per second that are arriving from `peer`, for all shards.
     pub(crate) fn incoming_rate(&self, peer: NodeId) -> f32 {
-        self.with_state(|state, _| state.links.get(&peer).map_or(0.0, |it| it.estimate.incoming()))
+        self.with_state(|state, _| {
+            state.links.get(&peer).map_or(0.0, |it| it.estimate.incoming_rate())
+        })
     }
 
     /// Returns the measured rate of the link from `peer`, in bytes per second. If there is no recent measurement, it
     /// returns `None` and starts one, by asking the peer to send padding (filler bytes) within `budget`. The node
     /// measures only one link at a time.
-    pub(crate) fn measure(
+    pub(crate) fn measure_rate_from(
         &mut self,
         now: Time,
         peer: NodeId,
         budget: PaddingBudget,
     ) -> Option<f32> {
-        let (transfers, _) = self.node.as_ref()?;
-        let (is_measuring, rate) = (transfers.awaits_padding(now), transfers.rate_from(now, peer));
+        let (transfers, _) = self.attached.as_ref()?;
+        let (is_measuring, rate) =
+            (transfers.poll_rate_measurements(now), transfers.rate_from(now, peer));
         if rate.is_none() && !is_measuring {
             self.outbox.extend(transfers.request_padding(now, peer, budget));
         }
@@ -271,7 +284,7 @@ impl ShardTransfers {
 
     /// Stops fetching the parts of a peer's deltas.
     pub(crate) fn drop_deltas(&mut self, now: Time, peer: NodeId) {
-        let Some((transfers, shard)) = &self.node else { return };
+        let Some((transfers, shard)) = &self.attached else { return };
         let mut actions = Actions::default();
         transfers.0.lock().receiving.drop_deltas(now, peer, *shard, &mut actions);
         self.outbox.extend(actions.send);
@@ -284,7 +297,7 @@ impl ShardTransfers {
 
     /// Reads the node's transfer state under its lock, or returns the default if none is attached.
     fn with_state<T: Default>(&self, read: impl FnOnce(&State, ShardId) -> T) -> T {
-        self.node
+        self.attached
             .as_ref()
             .map(|(transfers, shard)| read(&transfers.0.lock(), *shard))
             .unwrap_or_default()

@@ -34,17 +34,17 @@ const DELAY_LIFETIME_FACTOR: u32 = 5;
 const EXTRA_BYTES_PER_LINK: usize = 16 << 10;
 
 /// The window's minimum and initial sizes.
-const BYTES_MIN: usize = 32 << 10;
+const WINDOW_BYTES_MIN: usize = 32 << 10;
 pub(super) const INITIAL_WINDOW_BYTES: usize = 64 << 10;
 
 /// The window's maximum size: twice QUIC's stream window.
-const BYTES_MAX: usize = 2 << 20;
+const WINDOW_BYTES_MAX: usize = 2 << 20;
 
-/// A piece of a stripe has `PIECE_FIXED_BYTES`, plus what its link delivers in `PIECE_TIME`. Pieces are short because
+/// A piece of a stripe has `STRIPE_PIECE_FIXED_BYTES`, plus what its link delivers in `STRIPE_PIECE_TIME`. Pieces are short because
 /// all links of a node carry stripes at once, and because a receiver can forward a piece only when all of it has
 /// arrived. The fixed part is the same for slow and fast links, which evens out their rates.
-const PIECE_FIXED_BYTES: usize = 3 << 10;
-const PIECE_TIME: Duration = Duration::from_millis(6);
+const STRIPE_PIECE_FIXED_BYTES: usize = 3 << 10;
+const STRIPE_PIECE_TIME: Duration = Duration::from_millis(6);
 
 /// The inverse of the rate that is assumed for a new link: 2 Mbit/s, as for one of ten links on a 20 Mbit/s uplink.
 const INITIAL_SECONDS_PER_BYTE: f32 = 4e-6;
@@ -67,9 +67,9 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 pub(super) struct QueueDelay {
     delay: Duration,
     /// When `delay` stops applying.
-    until: Time,
+    expires_at: Time,
     /// When this node last sent or received a piece.
-    last_piece: Option<Time>,
+    last_piece_at: Option<Time>,
     /// The shortest time to an acknowledgement, on any link, in the current burst of pieces.
     ///
     /// The first piece of a burst meets no queue, so this time is about one bare round trip. If the network's round
@@ -84,7 +84,7 @@ impl QueueDelay {
     pub(super) fn observe(&mut self, now: Time, delay: Duration) {
         let delay = delay.clamp(2 * QUEUE_TIME, DELAY_MAX);
         if delay >= self.current(now) {
-            (self.delay, self.until) = (delay, now + DELAY_LIFETIME_FACTOR * delay);
+            (self.delay, self.expires_at) = (delay, now + DELAY_LIFETIME_FACTOR * delay);
         }
     }
 
@@ -92,7 +92,7 @@ impl QueueDelay {
     /// an idle time it also begins a new burst.
     pub(super) fn record_piece(&mut self, now: Time) {
         self.observe(now, QUEUE_TIME);
-        if self.last_piece.replace(now).is_none_or(|previous| now.since(previous) > IDLE_GAP) {
+        if self.last_piece_at.replace(now).is_none_or(|previous| now.since(previous) > IDLE_GAP) {
             self.shortest_ack_time = None;
         }
     }
@@ -108,15 +108,16 @@ impl QueueDelay {
     /// and ends two ticks of `Transfers::tick` after the last piece. A ping that is sent then measures the round trip
     /// without queues, even if the node sends one large value after another.
     pub(super) fn is_between_transfers(&self, time: Time) -> bool {
-        self.last_piece.is_some_and(|last_piece| {
-            let (drained_at, idle_at) = (last_piece + 2 * self.delay, last_piece + 2 * super::TICK);
+        self.last_piece_at.is_some_and(|last_piece_at| {
+            let (drained_at, idle_at) =
+                (last_piece_at + 2 * self.delay, last_piece_at + 2 * super::TICK);
             (drained_at..idle_at).contains(&time)
         })
     }
 
-    /// Whether transfers were using the queues within the last `time`.
-    pub(super) fn was_busy(&self, now: Time, time: Duration) -> bool {
-        !self.delay.is_zero() && now < self.until + time
+    /// Whether transfers were using the queues within the last `within`.
+    pub(super) fn was_busy(&self, now: Time, within: Duration) -> bool {
+        !self.delay.is_zero() && now < self.expires_at + within
     }
 
     /// Whether the last measured queueing delay exceeds the longest round trip that the protocol's fixed timeouts allow
@@ -127,7 +128,7 @@ impl QueueDelay {
 
     /// Returns the delay that applies at `now`: zero once the last observation has expired.
     pub(super) fn current(&self, now: Time) -> Duration {
-        if now < self.until { self.delay } else { Duration::ZERO }
+        if now < self.expires_at { self.delay } else { Duration::ZERO }
     }
 }
 
@@ -143,7 +144,7 @@ pub(super) struct Window {
     /// The bytes since the last mark, and when the first of them was sent.
     unmarked_bytes: usize,
     unmarked_since: Time,
-    last_mark: u64,
+    last_mark_id: u64,
     /// The link's smoothed seconds per byte, measured alongside this node's other traffic.
     seconds_per_byte: f32,
     /// The link's bandwidth-delay product, for stripes: the bytes that can be in flight without waiting in any queue.
@@ -157,9 +158,9 @@ pub(super) struct Window {
 struct Mark {
     id: u64,
     bytes: usize,
-    sent: Time,
+    sent_at: Time,
     /// The bytes in flight when the mark was sent, including its own.
-    in_flight_at_send: usize,
+    in_flight_bytes_at_send: usize,
     /// Whether most of the mark's bytes were sent at once, so that its acknowledgement time shows the link's rate.
     is_rate_sample: bool,
     is_stripe: bool,
@@ -173,7 +174,7 @@ impl Default for Window {
             marked_bytes: 0,
             unmarked_bytes: 0,
             unmarked_since: Time::START,
-            last_mark: 0,
+            last_mark_id: 0,
             seconds_per_byte: INITIAL_SECONDS_PER_BYTE,
             bandwidth_delay_bytes: None,
         }
@@ -185,12 +186,12 @@ impl Window {
         self.bytes
     }
 
-    pub(super) fn in_flight(&self) -> usize {
+    pub(super) fn in_flight_bytes(&self) -> usize {
         self.marked_bytes
     }
 
     /// Returns the bytes that the link delivers in `time` at its recent rate.
-    pub(super) fn bytes_in(&self, time: Duration) -> usize {
+    pub(super) fn bytes_delivered_in(&self, time: Duration) -> usize {
         (time.as_secs_f32() / self.seconds_per_byte) as usize
     }
 
@@ -206,23 +207,32 @@ impl Window {
             .get_or_insert((INITIAL_RATE * round_trip.as_secs_f32()) as usize);
         // The limit is two pieces of `base_bytes`, plus the bandwidth-delay product. Divide that product between two
         // larger pieces instead of using it for a third piece, which would give this link 50 % more than the others.
-        let base_bytes = self.bytes_in(PIECE_TIME).saturating_add(PIECE_FIXED_BYTES).min(bytes_max);
+        let base_bytes = self
+            .bytes_delivered_in(STRIPE_PIECE_TIME)
+            .saturating_add(STRIPE_PIECE_FIXED_BYTES)
+            .min(bytes_max);
         let piece_bytes = (base_bytes + bandwidth_delay_bytes / 2).min(bytes_max);
-        let in_flight: usize = self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
+        let stripe_bytes_in_flight: usize =
+            self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
         // The piece is allowed if at least half of it fits.
-        (in_flight + piece_bytes / 2 < 2 * base_bytes + bandwidth_delay_bytes)
+        (stripe_bytes_in_flight + piece_bytes / 2 < 2 * base_bytes + bandwidth_delay_bytes)
             .then_some(piece_bytes)
     }
 
     /// Counts a piece of a stripe, and returns its mark.
-    pub(super) fn send_stripe(&mut self, now: Time, bytes: usize) -> u64 {
-        let (is_rate_sample, is_stripe) = (bytes >= PIECE_FIXED_BYTES, true);
+    pub(super) fn record_sent_stripe(&mut self, now: Time, bytes: usize) -> u64 {
+        let (is_rate_sample, is_stripe) = (bytes >= STRIPE_PIECE_FIXED_BYTES, true);
         self.add_mark(now, bytes, is_rate_sample, is_stripe)
     }
 
     /// Counts sent bytes. Once `bytes_per_mark` have been sent since the last mark, returns a new mark for the peer to
     /// acknowledge. The count starts over if that takes longer than `IDLE_GAP`.
-    pub(super) fn send(&mut self, now: Time, bytes: usize, bytes_per_mark: usize) -> Option<u64> {
+    pub(super) fn record_sent(
+        &mut self,
+        now: Time,
+        bytes: usize,
+        bytes_per_mark: usize,
+    ) -> Option<u64> {
         if now.since(self.unmarked_since) > IDLE_GAP {
             (self.unmarked_bytes, self.unmarked_since) = (0, now);
         }
@@ -238,16 +248,16 @@ impl Window {
 
     fn add_mark(&mut self, now: Time, bytes: usize, is_rate_sample: bool, is_stripe: bool) -> u64 {
         self.marked_bytes += bytes;
-        self.last_mark += 1;
+        self.last_mark_id += 1;
         self.marks.push_back(Mark {
-            id: self.last_mark,
+            id: self.last_mark_id,
             bytes,
-            sent: now,
-            in_flight_at_send: self.marked_bytes,
+            sent_at: now,
+            in_flight_bytes_at_send: self.marked_bytes,
             is_rate_sample,
             is_stripe,
         });
-        self.last_mark
+        self.last_mark_id
     }
 
     /// Handles the acknowledgement of a mark, and adapts the window to how long it took. `estimate` has the link's
@@ -263,7 +273,7 @@ impl Window {
         let Some(mark) = index.and_then(|index| self.marks.remove(index)) else { return 0 };
         self.marked_bytes -= mark.bytes;
         let round_trip = estimate.round_trip().unwrap_or_default();
-        let (elapsed, target_ack_time) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
+        let (elapsed, target_ack_time) = (now.since(mark.sent_at), round_trip * 3 / 2 + QUEUE_TIME);
         self.resize(&mark, elapsed, target_ack_time);
         let shortest_ack_time = queue_delay.shortest_ack_time.map_or(elapsed, |it| it.min(elapsed));
         queue_delay.shortest_ack_time = Some(shortest_ack_time);
@@ -271,7 +281,7 @@ impl Window {
         if mark.is_rate_sample {
             // A moving average, in which the new sample weighs a quarter.
             self.seconds_per_byte = (3.0 * self.seconds_per_byte
-                + elapsed.as_secs_f32() / mark.in_flight_at_send as f32)
+                + elapsed.as_secs_f32() / mark.in_flight_bytes_at_send as f32)
                 / 4.0;
         }
         if elapsed > target_ack_time {
@@ -285,7 +295,7 @@ impl Window {
         // Find the window with which the acknowledgement would have taken `target_ack_time`. For example, if 100 KB in
         // flight took twice that time, it is 50 KB. It is at most twice the bytes that were in flight, before the
         // constant is added.
-        let target_bytes = (mark.in_flight_at_send as f32
+        let target_bytes = (mark.in_flight_bytes_at_send as f32
             * target_ack_time.div_duration_f32(elapsed).min(2.0))
             as usize
             + EXTRA_BYTES_PER_LINK;
@@ -295,7 +305,7 @@ impl Window {
         } else {
             (3 * self.bytes + target_bytes) / 4
         };
-        self.bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
+        self.bytes = bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
 
     /// Updates the stripes' bandwidth-delay product, if the mark belongs to a stripe.
@@ -311,20 +321,21 @@ impl Window {
         {
             // The round trip without queues. `shortest_ack_time` also includes the time to transmit a piece, so
             // subtract that.
-            let base_round_trip =
-                estimate.latest_round_trip().max(shortest_ack_time.saturating_sub(PIECE_TIME));
+            let base_round_trip = estimate
+                .latest_round_trip()
+                .max(shortest_ack_time.saturating_sub(STRIPE_PIECE_TIME));
             let base_round_trip =
                 if base_round_trip < NEAR_ROUND_TRIP { Duration::ZERO } else { base_round_trip };
             // The bandwidth-delay product by this sample: the rate at which the bytes in flight were delivered, times
             // that round trip.
-            let measured_product = (mark.in_flight_at_send as f32
+            let measured_product = (mark.in_flight_bytes_at_send as f32
                 * base_round_trip.div_duration_f32(elapsed).min(1.0))
                 as usize;
             // If the piece took clearly longer than the round trip, it met a queue, so the link is full: move a quarter
             // of the way to `measured_product`. Otherwise the link may have more capacity, so allow twice
             // `measured_product`.
             let was_queued =
-                elapsed > base_round_trip * 5 / 4 + PIECE_TIME.min(base_round_trip / 2);
+                elapsed > base_round_trip * 5 / 4 + STRIPE_PIECE_TIME.min(base_round_trip / 2);
             *bandwidth_delay_bytes = if was_queued {
                 (3 * *bandwidth_delay_bytes + measured_product) / 4
             } else {
@@ -334,10 +345,10 @@ impl Window {
     }
 
     /// Gives up on the marks that are older than `age`. If there are any, the window shrinks to its minimum.
-    pub(super) fn expire(&mut self, now: Time, age: Duration) {
-        while let Some(mark) = self.marks.pop_front_if(|mark| now.since(mark.sent) >= age) {
+    pub(super) fn expire_marks(&mut self, now: Time, age: Duration) {
+        while let Some(mark) = self.marks.pop_front_if(|mark| now.since(mark.sent_at) >= age) {
             self.marked_bytes -= mark.bytes;
-            self.bytes = BYTES_MIN;
+            self.bytes = WINDOW_BYTES_MIN;
         }
     }
 }

@@ -215,7 +215,7 @@ pub struct Send {
     /// The message.
     pub envelope: Envelope,
     /// The approximate size of the message's writes.
-    bytes: usize,
+    write_bytes: usize,
     /// The recipients that pass stripes of the message's large values on to each other, so that this node sends each
     /// value only once.
     pub(crate) forwarders: Vec<NodeId>,
@@ -224,7 +224,7 @@ pub struct Send {
 impl Send {
     /// Returns the approximate size of the message's writes, in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.write_bytes
     }
 }
 
@@ -340,26 +340,26 @@ impl Sender {
         output: &mut Output,
     ) {
         let write_bytes = write.bytes();
-        let can_take_write = |send: &&mut Send| {
+        let has_room_for_write = |send: &&mut Send| {
             send.lane == Lane::Push
-                && send.bytes + write_bytes <= PUSH_BYTES_MAX
+                && send.write_bytes + write_bytes <= PUSH_BYTES_MAX
                 && send.envelope.epoch == self.epoch
                 && (Arc::ptr_eq(&send.to, to) || send.to == *to)
         };
-        for send in output.send.iter_mut().rev().filter(can_take_write) {
+        for send in output.send.iter_mut().rev().filter(has_room_for_write) {
             match &mut send.envelope.message {
                 Message::Push { writes, relay: queued_relay } if *queued_relay == relay => {
                     // If the message's last write is this origin's previous write to the same cell, send only the new
-                    // one. `cover` makes it stand for the earlier write's dot too.
+                    // one. `try_cover` makes it stand for the earlier write's dot too.
                     if let Some(last) = writes.last_mut()
-                        && write.cover(last)
+                        && write.try_cover(last)
                     {
-                        send.bytes -= last.bytes();
+                        send.write_bytes -= last.bytes();
                         *last = write;
                     } else {
                         writes.push(write);
                     }
-                    send.bytes += write_bytes;
+                    send.write_bytes += write_bytes;
                     return;
                 }
                 _ => {}
@@ -375,9 +375,9 @@ impl Sender {
         output.send.push(self.wrap(Arc::clone(to), lane, message, write_bytes));
     }
 
-    /// Builds an outgoing message. `bytes` is the size of its pushed writes, which limits batching.
-    fn wrap(self, to: Arc<[NodeId]>, lane: Lane, message: Message, bytes: usize) -> Send {
-        Send { to, lane, envelope: self.envelope(message), bytes, forwarders: Vec::new() }
+    /// Builds an outgoing message. `write_bytes` is the size of its pushed writes, which limits batching.
+    fn wrap(self, to: Arc<[NodeId]>, lane: Lane, message: Message, write_bytes: usize) -> Send {
+        Send { to, lane, envelope: self.envelope(message), write_bytes, forwarders: Vec::new() }
     }
 
     pub(crate) fn envelope(self, message: Message) -> Envelope {
@@ -393,7 +393,7 @@ impl From<Outcome> for Reply {
         let written = outcome.last_write();
         let answer = match outcome.answer.map_err(Failure::without_details) {
             Ok(answer) => answer,
-            Err(Failure::Refused(why)) => return Self::Refused(why),
+            Err(Failure::Refused(refusal)) => return Self::Refused(refusal),
             Err(Failure::OutOfMemory) => return Self::OutOfMemory,
             Err(Failure::TooLarge { .. }) => return Self::TooLarge,
             Err(Failure::Exhausted) => return Self::Exhausted,

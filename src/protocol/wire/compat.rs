@@ -67,7 +67,7 @@ impl Relayed {
             answer = std::mem::replace(real_answer, Answer::Nil);
         }
         let written = written.map(|(stamp, dot)| Written { shard, stamp, dot });
-        Outcome { effects, ..Outcome::answered(answer) }.with(written)
+        Outcome { effects, ..Outcome::answered(answer) }.with_writes(written)
     }
 }
 
@@ -93,9 +93,9 @@ impl Failure {
     /// Strips the advice and details that the released forms cannot carry.
     pub(crate) fn without_details(self) -> Self {
         match self {
-            Self::Advised(failure, _) => *failure,
-            Self::Void(_) => Refusal::Busy.into(),
-            Self::Waited(refusal, _) | Self::ShardWaited(refusal, ..) => refusal.into(),
+            Self::WithAdvice(failure, _) => *failure,
+            Self::TermEnded(_) => Refusal::Busy.into(),
+            Self::WaitTimedOut(refusal, _) | Self::ShardWaitTimedOut(refusal, ..) => refusal.into(),
             other => other,
         }
     }

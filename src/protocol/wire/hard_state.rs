@@ -73,7 +73,7 @@ impl HardState {
     }
 
     /// Whether this member has a voter id, as a voter or a candidate.
-    pub(crate) fn votes(&self) -> bool {
+    pub(crate) fn has_voter_id(&self) -> bool {
         self.voter.is_some()
     }
 
@@ -92,10 +92,10 @@ impl HardState {
         self.lineage.superseded_by.is_some()
     }
 
-    /// Whether the log has no working voter left: this member, whose node id is `own`, is the only voter in the ledger,
+    /// Whether the log has no working voter left: this member, whose node id is `own_node`, is the only voter in the ledger,
     /// but it has lost that voter id or no longer follows the log.
-    pub(crate) fn has_lost_only_vote(&self, own: NodeId) -> bool {
-        let is_only_voter = self.ledger.voter_set.values().eq([&own]);
+    pub(crate) fn has_lost_only_vote(&self, own_node: NodeId) -> bool {
+        let is_only_voter = self.ledger.voter_set.values().eq([&own_node]);
         is_only_voter && !(self.is_voter_in(&self.ledger) && self.following)
     }
 
@@ -170,20 +170,20 @@ impl HardState {
     /// Sets `has_late_writes`. The flag stays false unless the last strong epoch began at wire level 24 or later,
     /// because only such an epoch can merge late writes.
     pub(crate) fn set_has_late_writes(&mut self, has_late_writes: bool) {
-        self.has_late_writes = has_late_writes && self.ledger.merges_late_writes();
+        self.has_late_writes = has_late_writes && self.ledger.allows_late_writes();
     }
 
-    /// Sets `is_unsynced`, and returns whether it changed.
-    pub(crate) fn set_far_behind(&mut self, is_unsynced: bool) -> bool {
-        std::mem::replace(&mut self.is_unsynced, is_unsynced) != is_unsynced
+    /// Sets `is_far_behind`, and returns whether it changed.
+    pub(crate) fn set_far_behind(&mut self, is_far_behind: bool) -> bool {
+        std::mem::replace(&mut self.is_unsynced, is_far_behind) != is_far_behind
     }
 
     /// Clears `left_out`, once this member has joined a peer's full copy. Returns whether the flag was set.
-    pub(crate) fn rejoin(&mut self) -> bool {
+    pub(crate) fn clear_resync_flag(&mut self) -> bool {
         std::mem::take(&mut self.left_out)
     }
 
-    pub(crate) fn store_flag(&mut self, flag: StoredFlag) {
+    pub(crate) fn store_consistency_flag(&mut self, flag: StoredFlag) {
         self.flag = Some(flag);
     }
 
@@ -193,10 +193,10 @@ impl HardState {
     }
 
     /// Resets the state for the generation that this member has joined: there is no group, no fence and no pending
-    /// resync. `wanted` is the target number of voters. Returns the generation's first epoch.
-    pub(crate) fn begin_generation(&mut self, wanted: u32) -> Epoch {
+    /// resync. `wanted_voters` is the target number of voters. Returns the generation's first epoch.
+    pub(crate) fn begin_generation(&mut self, wanted_voters: u32) -> Epoch {
         let (epoch, wall) = (self.lineage.generation.epoch, self.ledger.wall);
-        self.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
+        self.ledger = Ledger { epoch, wall, wanted: wanted_voters, ..Ledger::default() };
         self.initial_config = None;
         self.left_out = false;
         self.fenced = Epoch(0);
@@ -205,7 +205,7 @@ impl HardState {
     }
 
     /// Records that the cluster was recovered without this node. `by` is the number of the new generation.
-    pub(crate) fn supersede(&mut self, by: u32) {
+    pub(crate) fn mark_superseded(&mut self, by: u32) {
         self.lineage.superseded_by = Some(by);
     }
 
@@ -215,7 +215,7 @@ impl HardState {
     }
 
     /// Records that the roster is no longer the one from a restored backup, which listed the old cluster's members.
-    pub(crate) fn renew_roster(&mut self) {
+    pub(crate) fn clear_old_roster_flag(&mut self) {
         self.lineage.has_old_roster = false;
     }
 
@@ -264,12 +264,12 @@ impl HardState {
     }
 
     /// Raises the epoch to at least `epoch`. Only for a member that has no group, and thus no log to decide its epoch.
-    pub(crate) fn begin_at(&mut self, epoch: Epoch) {
+    pub(crate) fn raise_epoch(&mut self, epoch: Epoch) {
         self.ledger.epoch = self.ledger.epoch.max(epoch);
     }
 
     /// Replays a journal record of the log's progress into the ledger.
-    pub(crate) fn apply(&mut self, applied: Applied) {
+    pub(crate) fn replay_applied(&mut self, applied: Applied) {
         self.ledger.slot = applied.slot;
         self.ledger.wall = applied.wall;
         // `opened` describes the last strong epoch.
@@ -279,8 +279,8 @@ impl HardState {
         }
     }
 
-    /// Returns the journal record for the last applied slot. `apply` replays it.
-    pub(crate) fn applied(&self) -> Applied {
+    /// Returns the journal record for the last applied slot. `replay_applied` replays it.
+    pub(crate) fn applied_record(&self) -> Applied {
         let Ledger { slot, wall, opened, .. } = &self.ledger;
         let count = opened.as_ref().map_or(0, |strong_epoch| strong_epoch.count);
         let sessions = opened

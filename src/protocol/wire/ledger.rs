@@ -246,7 +246,7 @@ impl Call {
     }
 
     /// Returns a call that only advances the log's time: it deletes an empty list of keys.
-    pub(crate) fn tick(wall: WallTime) -> Self {
+    pub(crate) fn time_only(wall: WallTime) -> Self {
         let operation = Operation::Keys(Keys::Delete(Vec::new())).encode();
         // `dice` is the random seed, which this operation does not use.
         Self::new(operation, Moment { wall, dice: 0 })
@@ -364,14 +364,14 @@ impl Ledger {
 
     /// Whether a write with this stamp and dot can merge in the ordinary way, because it is not late: it is from the
     /// last strong epoch or a later one, or is part of that epoch's base.
-    pub(crate) fn admits(&self, stamp: Stamp, dot: Dot) -> bool {
+    pub(crate) fn is_on_time(&self, stamp: Stamp, dot: Dot) -> bool {
         self.opened.as_ref().is_none_or(|strong_epoch| {
             stamp.epoch >= strong_epoch.epoch || strong_epoch.base.0.contains(dot)
         })
     }
 
     /// Whether late writes can merge, which requires that the last strong epoch began at wire level 24 or later.
-    pub(crate) fn merges_late_writes(&self) -> bool {
+    pub(crate) fn allows_late_writes(&self) -> bool {
         self.opened.as_ref().is_some_and(|strong_epoch| strong_epoch.extension.level.is_some())
     }
 
@@ -379,10 +379,10 @@ impl Ledger {
     /// - The last strong epoch is a legacy epoch, or the cell missed an earlier legacy epoch.
     /// - A log wrote the cell. The writes of a strong epoch are normally in the next one's base, so that log was lost.
     /// - The mode is strong, so the cell must go through the log, but it is too large for an entry.
-    pub(crate) fn can_merge(&self, stamp: Stamp, cell: &CellWrite) -> bool {
+    pub(crate) fn can_merge_late_cell(&self, stamp: Stamp, cell: &CellWrite) -> bool {
         let fits = self.mode() == Mode::Eventual || cell.bytes() <= LATE_CELL_BYTES_MAX;
         let missed_legacy_epoch = self.legacy_epoch().is_some_and(|legacy| stamp.epoch <= legacy);
-        self.merges_late_writes() && fits && !stamp.epoch.is_strong() && !missed_legacy_epoch
+        self.allows_late_writes() && fits && !stamp.epoch.is_strong() && !missed_legacy_epoch
     }
 
     /// Returns the last legacy epoch: the last strong epoch that began below level 24.
@@ -397,7 +397,7 @@ impl Ledger {
 
     /// Whether a member with this version vector has all data of the last strong epoch: its base and all of the log's
     /// writes. After a switch to eventual mode, a member needs that before it serves. Always true in strong mode.
-    pub(crate) fn is_ready(&self, vector: &VersionVector) -> bool {
+    pub(crate) fn has_last_strong_data(&self, vector: &VersionVector) -> bool {
         let Some(strong_epoch) = &self.opened else { return true };
         if self.mode() == Mode::Strong {
             return true;
@@ -426,9 +426,9 @@ impl Ledger {
 }
 
 /// Returns the origin that the log of an epoch writes under.
-pub(crate) fn log_origin(group: &[u8; 16], epoch: Epoch) -> Origin {
+pub(crate) fn log_origin(group_id: &[u8; 16], epoch: Epoch) -> Origin {
     let mut bytes = [0; 20];
-    bytes[..16].copy_from_slice(group);
+    bytes[..16].copy_from_slice(group_id);
     bytes[16..].copy_from_slice(&epoch.0.to_be_bytes());
     Origin(XxHash3_64::oneshot(&bytes))
 }

@@ -51,15 +51,15 @@ pub(crate) enum Failure {
     /// The replica delayed the request for the reason `Wait`, until it timed out. The error begins with the refusal's
     /// code, and names that reason.
     #[error("{} nothing was changed: this node waits for {}. See `quorumor status`", .0.code(), .1)]
-    Waited(Refusal, Wait),
-    /// Like `Waited`, from a shard's replica, which may be on another node.
+    WaitTimedOut(Refusal, Wait),
+    /// Like `WaitTimedOut`, from a shard's replica, which may be on another node.
     #[error("{} nothing was changed: a replica of shard {} waits for {}. See `quorumor shards`", .0.code(), .2, .1)]
-    ShardWaited(Refusal, Wait, ShardId),
+    ShardWaitTimedOut(Refusal, Wait, ShardId),
     /// This replica has not applied the forwarded write and will not, for example because it cannot propose it in its
     /// ticket's epoch. Another replica may have. This variant and the next two tell the `Route` that sent the write
     /// whether to retry it.
     #[error("{}", Refusal::Busy)]
-    TicketUnused,
+    TicketNotApplied,
     /// The ticket's epoch has ended, and no replica has applied the write. It is therefore safe to send it as a new
     /// write.
     #[error("{}", Refusal::Busy)]
@@ -67,10 +67,10 @@ pub(crate) enum Failure {
     /// The write's term has ended: it is below its node's cutoff, so the log never applies any copy of the write.
     /// Carries the node's current term, in which the `Route` can send the write again.
     #[error("{}", Refusal::Busy)]
-    Void(super::cutoff::Term),
+    TermEnded(super::cutoff::Term),
     /// Another failure, followed by advice for the operator.
     #[error("{0} {1}")]
-    Advised(Box<Self>, String),
+    WithAdvice(Box<Self>, String),
     #[error(
         "ERR too large: the limit is {KEY_BYTES_MAX} bytes for a key, {value_bytes_max} for a value and \
          {WRITE_BYTES_MAX} for one write"
@@ -122,12 +122,12 @@ pub(crate) enum Failure {
     FlushInterrupted,
     #[error("ERR scripts that may write are refused in strong mode, because {0}")]
     ScriptConflict(String),
-    /// The command's own error, as [`Outcome::checked`] returns it.
+    /// The command's own error, as [`Outcome::into_checked_answer`] returns it.
     #[error(transparent)]
     Command(#[from] Refused),
     /// An error that exists only as text: a command's error, another node's failure, or one that the server has worded.
     #[error("{0}")]
-    Reported(String),
+    Text(String),
 }
 
 /// Why a request was rejected, or has an unknown outcome. Unlike a `Failure`, it can be sent to another node.
@@ -186,21 +186,21 @@ impl Failure {
 
     /// Whether its code is `NOQUORUM`.
     pub(crate) fn lacks_quorum(&self) -> bool {
-        matches!(self, Self::Refused(why) | Self::Waited(why, _) | Self::ShardWaited(why, ..)
+        matches!(self, Self::Refused(why) | Self::WaitTimedOut(why, _) | Self::ShardWaitTimedOut(why, ..)
             if matches!(why, Refusal::NoQuorum | Refusal::NotBegun))
     }
 
     /// If the cluster's state has caused this failure, as with a lost quorum, returns the error code and "nothing was
     /// changed". The caller appends the node's diagnosis, which gives the client a more specific error than the
     /// failure's own text. Returns `None` for other failures.
-    pub(crate) fn outage(&self) -> Option<String> {
+    pub(crate) fn outage_prefix(&self) -> Option<String> {
         let error_start = |code: &str| format!("{code} nothing was changed.");
         match self {
             Self::Refused(
                 refusal @ (Refusal::NoQuorum | Refusal::Switching | Refusal::NotBegun),
             )
-            | Self::Waited(refusal, _)
-            | Self::ShardWaited(refusal, ..) => Some(error_start(&refusal.code())),
+            | Self::WaitTimedOut(refusal, _)
+            | Self::ShardWaitTimedOut(refusal, ..) => Some(error_start(&refusal.code())),
             Self::NotFormed => Some(error_start("CLUSTERDOWN")),
             Self::ShardDown(shard) => {
                 Some(error_start(&format!("CLUSTERDOWN shard {shard} has no live replica;")))
@@ -223,7 +223,7 @@ impl Outcome {
 
     /// Adds writes to the outcome.
     #[inline]
-    pub(crate) fn with(mut self, written: impl IntoIterator<Item = Written>) -> Self {
+    pub(crate) fn with_writes(mut self, written: impl IntoIterator<Item = Written>) -> Self {
         written.into_iter().for_each(|it| self.written.push(it));
         self
     }
@@ -248,21 +248,21 @@ impl Outcome {
     ///
     /// A task may write and then fail, as a script can. Most failures promise that nothing was changed, so the caller
     /// then gets [`Refusal::Unknown`] instead. `PartlyApplied` is kept, because it makes no such promise.
-    pub(crate) fn checked(self) -> Result<Answer, Failure> {
+    pub(crate) fn into_checked_answer(self) -> Result<Answer, Failure> {
         if self.is_error() && self.may_have_written() && self.answer != Err(Failure::PartlyApplied)
         {
             return Err(Refusal::Unknown.into());
         }
         match self.answer? {
-            Answer::Refused(why) => Err(why.into()),
-            Answer::Misread(text) => Err(Failure::Reported(String::from_utf8_lossy(&text).into())),
+            Answer::Refused(refused) => Err(refused.into()),
+            Answer::Misread(text) => Err(Failure::Text(String::from_utf8_lossy(&text).into())),
             answer => Ok(answer),
         }
     }
 }
 
 /// Converts the result of an executed task. This conversion stores no cells, so the outcome lists no write. The caller
-/// can add writes with `Outcome::with`.
+/// can add writes with `Outcome::with_writes`.
 impl From<TaskResult> for Outcome {
     #[inline]
     fn from(TaskResult { answer, effects, .. }: TaskResult) -> Self {

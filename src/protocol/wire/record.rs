@@ -26,7 +26,7 @@ use super::hard_state::{Applied, HardState};
 use super::orphan::Orphan;
 use crate::msgpack;
 use crate::protocol::model::cell::{
-    CellWrite, Content, Field, KeptCell, Key, Seen, VALUE_BYTES_MAX,
+    CellWrite, Content, Field, Key, Seen, StoredCell, VALUE_BYTES_MAX,
 };
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
@@ -39,7 +39,7 @@ pub const RECORD_VERSION: u32 = 3;
 const REUSED_BYTES_MAX: usize = 1 << 20;
 
 /// The size limit of a `CellRun`, give or take one cell. It is far below the limit of a record.
-const RUN_BYTES_MAX: usize = 1 << 20;
+const CELL_RUN_BYTES_MAX: usize = 1 << 20;
 
 /// Once a piece has this size, it ends at the next `allow_split`. So a piece is hardly longer than this, or than one
 /// write.
@@ -74,7 +74,7 @@ const KIND_CEILING: u8 = 3;
 const KIND_COUNTER: u8 = 4;
 const KIND_CELL: u8 = 5;
 const KIND_CELLS: u8 = 6;
-const KIND_HELD: u8 = 7;
+const KIND_VECTOR_DOTS: u8 = 7;
 const KIND_LOST: u8 = 8;
 /// A `Record::Cell` whose counter and sequence number are differences from the preceding cell's.
 const KIND_RELATIVE_CELL: u8 = 9;
@@ -83,7 +83,7 @@ const KIND_EMPTIED: u8 = 11;
 const KIND_RESYNCED: u8 = 12;
 const KIND_REPAIRED: u8 = 13;
 const KIND_DAMAGED: u8 = 14;
-const KIND_GROUP: u8 = 15;
+const KIND_CONSENSUS: u8 = 15;
 const KIND_HARD_STATE: u8 = 16;
 const KIND_APPLIED: u8 = 17;
 const KIND_ORPHAN: u8 = 18;
@@ -123,7 +123,7 @@ pub struct Append {
 
 /// A position in an output's records that they can be rolled back to.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Mark {
+pub(crate) struct RollbackPoint {
     end: usize,
     last_cell: Option<(Stamp, u64)>,
 }
@@ -158,9 +158,9 @@ pub(crate) enum Record {
     /// An incarnation ended cleanly: every counter value that it used is recorded.
     End,
     /// An upper bound on the Lamport counter of all stamps, until a later record raises it.
-    Ceiling(Lamport),
+    LamportCeiling(Lamport),
     /// The value that the Lamport counter had reached.
-    Counter(Lamport),
+    LamportCounter(Lamport),
     /// A cell that won its merge.
     Cell(RecordedCell),
     /// A cell that lost its merge, without its value. Also a *filler*: a tombstone that only uses up a dot, and is
@@ -169,9 +169,9 @@ pub(crate) enum Record {
     /// A repair replaced a corrupt cell with this one, perhaps under the same stamp.
     Repaired(RecordedCell),
     /// Stored cells of one origin and epoch.
-    Cells(Vec<KeptCell>),
+    Cells(Vec<StoredCell>),
     /// Dots to add to the version vector.
-    Held(VersionVector),
+    VectorDots(VersionVector),
     /// Tombstones with these dots have been collected, or may be.
     Horizon(VersionVector),
     /// A resync has begun to replace the cells, vector and horizon, which start over from empty. Until `Resynced`
@@ -183,7 +183,7 @@ pub(crate) enum Record {
     Damaged,
     /// Records of the consensus library. The fields are the number of the last record, whether the records replace all
     /// earlier ones, and the records.
-    Group(u64, bool, Vec<Bytes>),
+    Consensus(u64, bool, Vec<Bytes>),
     /// The node's vote, fence and ledger.
     HardState(Box<HardState>),
     /// How far the log has been applied.
@@ -191,11 +191,11 @@ pub(crate) enum Record {
     /// A write that was set aside as an orphan.
     Orphan(Box<Orphan>),
     /// An orphan that is to be applied without an operator. Only releases of wire level 23 write this record.
-    Pending(Box<Orphan>),
+    PendingOrphan(Box<Orphan>),
     /// These pending orphans were applied and discarded. Only releases of wire level 23 write this record.
-    Reapplied(Vec<Dot>),
+    OrphansReapplied(Vec<Dot>),
     /// All orphans so far were discarded.
-    Dismissed,
+    OrphansDismissed,
     /// Each key's cells up to the given stamp were purged, because the key had expired or a join removed them.
     Purged(Vec<(Key, Stamp)>),
     /// Begins a unit of several pieces. Its records take effect only if the unit is complete.
@@ -309,22 +309,22 @@ impl Append {
                     && last_seq < seq
                     && last.lamport <= lamport =>
             {
-                let (lamport_step, seq_step) = (lamport.0 - last.lamport.0, seq - last_seq);
-                self.add(KIND_RELATIVE_CELL, &(lamport_step, seq_step, covers, cell));
+                let (lamport_diff, seq_diff) = (lamport.0 - last.lamport.0, seq - last_seq);
+                self.add(KIND_RELATIVE_CELL, &(lamport_diff, seq_diff, covers, cell));
             }
             _ => self.add(KIND_CELL, &(stamp, seq, covers, cell)),
         }
     }
 
     /// Returns the current position, for [rolling back](Self::roll_back) the records added after it.
-    pub(crate) fn mark(&self) -> Mark {
-        Mark { end: self.records.len(), last_cell: self.last_cell }
+    pub(crate) fn rollback_point(&self) -> RollbackPoint {
+        RollbackPoint { end: self.records.len(), last_cell: self.last_cell }
     }
 
-    /// Removes the records added since `mark`.
-    pub(crate) fn roll_back(&mut self, mark: Mark) {
-        self.records.truncate(mark.end);
-        self.last_cell = mark.last_cell;
+    /// Removes the records added since `point`.
+    pub(crate) fn roll_back(&mut self, point: RollbackPoint) {
+        self.records.truncate(point.end);
+        self.last_cell = point.last_cell;
     }
 
     /// Records a cell that lost its merge, without its value.
@@ -347,15 +347,15 @@ impl Append {
     }
 
     /// Records stored cells, which may be given in any order, as one `CellRun` or more per epoch and origin.
-    pub(crate) fn cells(&mut self, mut cells: Vec<KeptCell>) {
+    pub(crate) fn cells(&mut self, mut cells: Vec<StoredCell>) {
         cells.sort_unstable_by_key(|kept| (kept.stamp.epoch, kept.stamp.origin, kept.seq));
         let mut run = CellRun::default();
         let (mut previous_seq, mut previous_lamport) = (0, 0);
         let mut run_bytes = 0;
-        for KeptCell { stamp, seq, cell, known } in cells {
+        for StoredCell { stamp, seq, cell, beaten: known } in cells {
             run_bytes += cell.bytes();
             let has_same_writer = (run.epoch, run.origin) == (stamp.epoch, stamp.origin.0);
-            if run.cells.is_empty() || !has_same_writer || run_bytes > RUN_BYTES_MAX {
+            if run.cells.is_empty() || !has_same_writer || run_bytes > CELL_RUN_BYTES_MAX {
                 self.add_run(&run);
                 run_bytes = cell.bytes();
                 run = CellRun { epoch: stamp.epoch, origin: stamp.origin.0, cells: Vec::new() };
@@ -386,8 +386,8 @@ impl Append {
     }
 
     /// Records dots to add to the version vector.
-    pub(crate) fn held(&mut self, held: &VersionVector) {
-        self.add_vector(KIND_HELD, held);
+    pub(crate) fn held(&mut self, vector_dots: &VersionVector) {
+        self.add_vector(KIND_VECTOR_DOTS, vector_dots);
     }
 
     /// Records the dots up to which tombstones may have been collected.
@@ -413,10 +413,10 @@ impl Append {
         self.add(KIND_DAMAGED, &());
     }
 
-    /// Adds records of the consensus library, the last of which has `number`. With `replace` they replace all earlier
+    /// Adds records of the consensus library, the last of which has `last_number`. With `replace` they replace all earlier
     /// such records, and otherwise they follow them.
-    pub(crate) fn group(&mut self, number: u64, replace: bool, records: &[Bytes]) {
-        self.add(KIND_GROUP, &(number, replace, records));
+    pub(crate) fn consensus_records(&mut self, last_number: u64, replace: bool, records: &[Bytes]) {
+        self.add(KIND_CONSENSUS, &(last_number, replace, records));
         self.allow_split();
     }
 
@@ -443,7 +443,7 @@ impl Append {
     }
 
     /// Records that all orphans so far were discarded.
-    pub(crate) fn dismissed(&mut self) {
+    pub(crate) fn orphans_dismissed(&mut self) {
         self.add(KIND_DISMISSED, &());
     }
 
@@ -567,7 +567,7 @@ impl Append {
 
 impl CellRun {
     /// Returns the cells with their absolute stamps and sequence numbers.
-    fn into_cells(self) -> Result<Vec<KeptCell>, RecordError> {
+    fn into_cells(self) -> Result<Vec<StoredCell>, RecordError> {
         let origin = Origin(self.origin);
         let (mut seq, mut lamport) = (0u64, 0u64);
         let cells = self.cells.into_iter().map(|run_cell| {
@@ -577,7 +577,7 @@ impl CellRun {
             let stamp = Stamp { epoch: self.epoch, lamport: Lamport(lamport), origin };
             let cell = CellWrite { key, field, content, seen };
             if seq > 0 && seq <= lamport {
-                Ok(KeptCell { stamp, seq, cell, known })
+                Ok(StoredCell { stamp, seq, cell, beaten: known })
             } else {
                 Err(RecordError::Impossible)
             }
@@ -593,9 +593,9 @@ impl RecordedCell {
 
     /// Decodes a cell whose counter and sequence number are stored relative to the previous cell's.
     fn decode_relative((last, last_seq): (Stamp, u64), body: &[u8]) -> Result<Self, RecordError> {
-        let (lamport_step, seq_step, covers, cell): (u64, u64, u32, CellWrite) = decode_body(body)?;
-        let lamport = last.lamport.0.checked_add(lamport_step).ok_or(RecordError::Impossible)?;
-        let seq = last_seq.checked_add(seq_step).ok_or(RecordError::Impossible)?;
+        let (lamport_diff, seq_diff, covers, cell): (u64, u64, u32, CellWrite) = decode_body(body)?;
+        let lamport = last.lamport.0.checked_add(lamport_diff).ok_or(RecordError::Impossible)?;
+        let seq = last_seq.checked_add(seq_diff).ok_or(RecordError::Impossible)?;
         let stamp = Stamp { lamport: Lamport(lamport), ..last };
         Self { stamp, seq, covers, cell }.checked()
     }
@@ -611,22 +611,22 @@ impl RecordedCell {
     }
 }
 
-/// Decodes the records in `bytes` in order, and stops after the first error. `last` holds the stamp and sequence number
+/// Decodes the records in `bytes` in order, and stops after the first error. `last_cell` holds the stamp and sequence number
 /// of the preceding cell, and is updated with each cell.
 pub(crate) fn read<'a>(
     mut bytes: &'a [u8],
-    last: &'a mut Option<(Stamp, u64)>,
+    last_cell: &'a mut Option<(Stamp, u64)>,
 ) -> impl Iterator<Item = Result<Record, RecordError>> + 'a {
     std::iter::from_fn(move || {
         if bytes.is_empty() {
             return None;
         }
         let (record, rest) = match split_record(bytes) {
-            Some((kind, body, rest)) => (decode(kind, body, *last), rest),
+            Some((kind, body, rest)) => (decode(kind, body, *last_cell), rest),
             None => (Err(RecordError::Short), &[][..]),
         };
         if let Ok(Record::Cell(cell)) = &record {
-            *last = Some((cell.stamp, cell.seq));
+            *last_cell = Some((cell.stamp, cell.seq));
         }
         bytes = if record.is_ok() { rest } else { &[] };
         Some(record)
@@ -647,31 +647,32 @@ fn split_record(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((*kind, body, rest))
 }
 
-/// Decodes one record. `last` is the stamp and sequence number of the preceding cell, which a relative cell needs.
-fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, RecordError> {
+/// Decodes one record. `last_cell` is the stamp and sequence number of the preceding cell, which a relative cell needs.
+fn decode(kind: u8, body: &[u8], last_cell: Option<(Stamp, u64)>) -> Result<Record, RecordError> {
     Ok(match kind {
         KIND_BEGIN => match decode_body(body)? {
             (1..=RECORD_VERSION, begin) => Record::Begin(begin),
             (other, _) => return Err(RecordError::Version(other)),
         },
         KIND_END => Record::End,
-        KIND_CEILING => Record::Ceiling(decode_body(body)?),
-        KIND_COUNTER => Record::Counter(decode_body(body)?),
+        KIND_CEILING => Record::LamportCeiling(decode_body(body)?),
+        KIND_COUNTER => Record::LamportCounter(decode_body(body)?),
         KIND_CELL => Record::Cell(RecordedCell::decode_body(body)?),
         KIND_CELLS => Record::Cells(decode_body::<CellRun>(body)?.into_cells()?),
-        KIND_HELD => Record::Held(decode_body(body)?),
+        KIND_VECTOR_DOTS => Record::VectorDots(decode_body(body)?),
         KIND_LOST => Record::Lost(RecordedCell::decode_body(body)?),
-        KIND_RELATIVE_CELL => {
-            Record::Cell(RecordedCell::decode_relative(last.ok_or(RecordError::Impossible)?, body)?)
-        }
+        KIND_RELATIVE_CELL => Record::Cell(RecordedCell::decode_relative(
+            last_cell.ok_or(RecordError::Impossible)?,
+            body,
+        )?),
         KIND_HORIZON => Record::Horizon(decode_body(body)?),
         KIND_EMPTIED => Record::Emptied,
         KIND_RESYNCED => Record::Resynced,
         KIND_REPAIRED => Record::Repaired(RecordedCell::decode_body(body)?),
         KIND_DAMAGED => Record::Damaged,
-        KIND_GROUP => {
-            let (number, replace, records) = decode_body(body)?;
-            Record::Group(number, replace, records)
+        KIND_CONSENSUS => {
+            let (last_number, replace, records) = decode_body(body)?;
+            Record::Consensus(last_number, replace, records)
         }
         KIND_HARD_STATE => {
             let mut rest = body;
@@ -685,9 +686,9 @@ fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, R
         KIND_UNIT_BEGINS => Record::UnitBegins,
         KIND_UNIT_CONTINUES => Record::UnitContinues,
         KIND_UNIT_ENDS => Record::UnitEnds,
-        KIND_DISMISSED => Record::Dismissed,
-        KIND_PENDING => Record::Pending(Box::new(decode_body(body)?)),
-        KIND_REAPPLIED => Record::Reapplied(decode_body(body)?),
+        KIND_DISMISSED => Record::OrphansDismissed,
+        KIND_PENDING => Record::PendingOrphan(Box::new(decode_body(body)?)),
+        KIND_REAPPLIED => Record::OrphansReapplied(decode_body(body)?),
         kind => return Err(RecordError::Kind(kind)),
     })
 }
@@ -751,7 +752,7 @@ mod tests {
             ([0; 2], [VersionVector::default(), VersionVector::default()]);
         for record in read(&append.records, &mut None) {
             let (index, part) = match record.unwrap() {
-                Record::Held(part) => (0, part),
+                Record::VectorDots(part) => (0, part),
                 Record::Horizon(part) => (1, part),
                 other => panic!("{other:?}"),
             };

@@ -31,7 +31,7 @@ impl SwitchOrder {
 
     /// For a request that arrives during a switch: returns why it is refused, or `None` if it asks for the same as the
     /// running switch, and so can share its outcome. Only a switch to strong mode can be shared.
-    pub(crate) fn refused_by(&self, ledger: &Ledger) -> Option<Switched> {
+    pub(crate) fn refusal_during_switch(&self, ledger: &Ledger) -> Option<Switched> {
         let Phase::Preparing { without, .. } = &ledger.phase else {
             return Some(Switched::Underway);
         };

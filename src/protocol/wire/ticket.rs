@@ -17,7 +17,7 @@ use crate::protocol::model::stamp::Epoch;
 const SENDERS_MAX: usize = 2_048;
 
 /// XORed with a sender id to give the separate id for that sender's large writes.
-const LARGE_MASK: u64 = 0x5555_5555_5555_5555;
+const LARGE_SENDER_MASK: u64 = 0x5555_5555_5555_5555;
 
 /// Identifies one forwarded write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ impl Issuer {
         pending: &mut dyn Iterator<Item = Ticket>,
     ) -> impl FnMut() -> Ticket + use<'_> {
         let (last_number, sender) = if is_large {
-            (&mut self.last_large_number, sender ^ LARGE_MASK)
+            (&mut self.last_large_number, sender ^ LARGE_SENDER_MASK)
         } else {
             (&mut self.last_small_number, sender)
         };
@@ -110,14 +110,14 @@ impl Sessions {
         session.next = session.next.max(ticket.oldest);
         session.slot = slot;
         // Advance `next` over the used tickets that it has reached. They then need no entry in `ahead`.
-        let mut reached = 0;
+        let mut reached_count = 0;
         while let Some(number) =
-            session.ahead.get(reached).filter(|number| **number <= session.next)
+            session.ahead.get(reached_count).filter(|number| **number <= session.next)
         {
             session.next = session.next.max(number.saturating_add(1));
-            reached += 1;
+            reached_count += 1;
         }
-        session.ahead.drain(..reached);
+        session.ahead.drain(..reached_count);
         self.forget_idle_senders();
         true
     }
@@ -153,9 +153,9 @@ impl Sessions {
     /// Drops the sessions that have been idle longest, until at most `SENDERS_MAX` remain.
     fn forget_idle_senders(&mut self) {
         while self.0.len() > SENDERS_MAX
-            && let Some((&idle, _)) = self.0.iter().min_by_key(|(_, session)| session.slot)
+            && let Some((&idlest_sender, _)) = self.0.iter().min_by_key(|(_, session)| session.slot)
         {
-            self.0.remove(&idle);
+            self.0.remove(&idlest_sender);
         }
     }
 }

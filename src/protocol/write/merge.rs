@@ -16,14 +16,14 @@ use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Merge;
-use crate::protocol::store::claim::is_claims_key;
+use crate::protocol::store::claim::is_watermarks_key;
 use crate::protocol::store::flushed::is_marks_key;
 use crate::protocol::store::{Loser, Merged, NewCell};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::message::{RoundId, Span};
-use crate::protocol::wire::record::{Append, Mark};
+use crate::protocol::wire::record::{Append, RollbackPoint};
 
 /// How many writes of a message are prefetched at a time: few enough to stay in the cache.
 const PREFETCHED_WRITES: usize = 64;
@@ -35,7 +35,7 @@ struct CellDetails {
     dot: Dot,
     /// How many dots directly before this one were earlier writes to the same cell, which this write replaces. They are
     /// never sent, and enter the vector together with this dot.
-    covers: u32,
+    replaced_dot_count: u32,
     /// The writer's code for the keyspace notification, such as `rename_from`, if the cell alone does not imply it.
     event_code: Option<u64>,
     /// Whether the write ends here or continues with another key, so that the store may now pack this key into its
@@ -46,10 +46,10 @@ struct CellDetails {
 }
 
 /// A cell's journal record, which is written before the merge because the store consumes the cell. If the cell does not
-/// win, `correct` replaces the record.
+/// win, `correct_unless_won` replaces the record.
 struct TentativeRecord {
     /// Where the record begins in the output.
-    start: Mark,
+    rollback_point: RollbackPoint,
     /// The cell's causal context, for the replacement record.
     seen: Seen,
 }
@@ -77,8 +77,8 @@ impl WritePath<'_> {
         output: &mut Output,
     ) -> Merge {
         let dots = write.dot()..=write.last_dot();
-        // Add the dots of the earlier writes that this one replaces (see `CellDetails::covers`).
-        self.state.hold_covered(&write);
+        // Add the dots of the earlier writes that this one replaces (see `CellDetails::replaced_dot_count`).
+        self.state.add_covered_dots(&write);
         let Write { stamp, seq: first_seq, cells, covers, apart } = write;
         let (mut has_new_cell, mut all_won) = (false, true);
         // Readers must not see half of an atomic write or of a flush. A write is not atomic if it is `apart`: each of
@@ -93,7 +93,7 @@ impl WritePath<'_> {
             let event_code = cell.seen.take_event();
             output.append.continue_unit();
             let dot = Dot { origin: stamp.origin, seq: first_seq + offset };
-            if !self.state.hold_dot(dot) && !is_join {
+            if !self.state.add_dot(dot) && !is_join {
                 all_won = false;
                 continue;
             }
@@ -107,7 +107,14 @@ impl WritePath<'_> {
                 continue;
             }
             let is_last_of_key = cells.peek().is_none_or(|(_, next)| next.key != cell.key);
-            let details = CellDetails { stamp, dot, covers, event_code, is_last_of_key, is_join };
+            let details = CellDetails {
+                stamp,
+                dot,
+                replaced_dot_count: covers,
+                event_code,
+                is_last_of_key,
+                is_join,
+            };
             all_won &= self.merge_cell(details, cell, output);
         }
         output.append.end_unit();
@@ -127,13 +134,13 @@ impl WritePath<'_> {
     fn merge_cell(&mut self, details: CellDetails, cell: CellWrite, output: &mut Output) -> bool {
         let CellDetails { stamp, dot, event_code, is_last_of_key, is_join, .. } = details;
         // If the key has expired and may be purged, drop its old cells first.
-        self.expiry.clear(self.state, self.gossip, &cell.key, output);
+        self.expiry.purge_before_write(self.state, self.gossip, &cell.key, output);
         let has_journal = self.state.has_journal();
         let record =
             has_journal.then(|| TentativeRecord::append(details, &cell, &mut output.append));
         let CellWrite { key, field, content, seen } = cell;
         let change = self.state.emits_changes().then(|| {
-            let change = Change::hinted(event_code, &field, &content, is_last_of_key);
+            let change = Change::from_hint(event_code, &field, &content, is_last_of_key);
             let existed = self.state.store().reader().has_stored_value(&key);
             (change, existed)
         });
@@ -147,7 +154,7 @@ impl WritePath<'_> {
         let new = NewCell { stamp, seq: dot.seq, content, seen };
         let merged = store.merge_cell(&key, &field, new, is_last_of_key);
         if let Some(record) = record {
-            record.correct(details, &key, &field, &merged, &mut output.append);
+            record.correct_unless_won(details, &key, &field, &merged, &mut output.append);
         }
 
         let has_won = matches!(merged, Merged::Won { .. });
@@ -173,7 +180,7 @@ impl WritePath<'_> {
                 // if the loser is a new element, and the winner is this replica's own write of the whole key, report a
                 // conflict anyway: this replica wrote before the element arrived.
                 let store = Some(self.state.store()).filter(|_| is_new_value);
-                let own_whole_key_write = || store?.own_replacement(&key, &field, stamp);
+                let own_whole_key_write = || store?.superseding_local_write(&key, &field, stamp);
                 if let Some(winner) = concurrent_with.or_else(own_whole_key_write) {
                     self.state.record_conflict(key, field, winner, stamp, output);
                 }
@@ -187,8 +194,8 @@ impl WritePath<'_> {
     /// TTLs as expired, goes to `expiry`. The *marks* that record a flush need nothing here, because the store applies
     /// them. Other cells go to the roster, which ignores those that are not roster entries.
     fn apply_reserved(&mut self, key: &Key, field: &Field, stamp: Stamp, content: &Content) {
-        if is_claims_key(key) {
-            self.expiry.on_claim(self.state, content);
+        if is_watermarks_key(key) {
+            self.expiry.on_watermarks(self.state, content);
         } else if !is_marks_key(key) {
             self.roster.apply_entry(field, stamp, content);
         }
@@ -201,31 +208,37 @@ impl WritePath<'_> {
         CellDetails { stamp, dot, .. }: CellDetails,
         key: &Key,
         field: &Field,
-        lost: Vec<Loser>,
+        losers: Vec<Loser>,
         output: &mut Output,
     ) {
-        for loser in lost {
+        for loser in losers {
             // Suppose that node A collects a key's tombstone and then writes the key again. The write's causal context
             // cannot list the tombstone any more. If the tombstone still exists here, the store reports that A had not
             // seen it, but there was no conflict.
             let was_seen =
-                loser.is_deletion && self.collection.had_collected(self.state, dot, loser.dot);
+                loser.is_deletion && self.collection.writer_had_seen(self.state, dot, loser.dot);
             if !was_seen {
-                let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
-                self.state.record_conflict(key.clone(), field.clone(), high, low, output);
+                let (winner_stamp, loser_stamp) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
+                self.state.record_conflict(
+                    key.clone(),
+                    field.clone(),
+                    winner_stamp,
+                    loser_stamp,
+                    output,
+                );
             }
-            // `had_collected` can fail to recognize that case at a replica that gets the write late, as after an
+            // `writer_had_seen` can fail to recognize that case at a replica that gets the write late, as after an
             // absence. If a peer already had both the write and the delete when its link opened, that peer was in a
             // better position to judge. So in that case too, remove the store's record that the delete has lost a
             // conflict.
-            if was_seen || (loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot)) {
-                self.state.store_mut().withdraw_loss(loser.dot);
+            if was_seen || (loser.is_deletion && self.gossip.peers().any_had_both(dot, loser.dot)) {
+                self.state.store_mut().withdraw_pair(loser.dot);
             }
         }
     }
 
     /// Validates and merges a peer's writes. Returns the result of each, or `None` if the message is refused.
-    fn apply(
+    fn validate_and_merge(
         &mut self,
         peer: NodeId,
         writes: Vec<Write>,
@@ -239,29 +252,29 @@ impl WritePath<'_> {
             self.gossip.on_violation(self.state, peer, violation, output);
             return None;
         }
-        let mut merged = Vec::with_capacity(writes.len());
+        let mut results = Vec::with_capacity(writes.len());
         let mut writes = writes.into_iter();
         while writes.len() > 0 {
-            if merged.len().is_multiple_of(PREFETCHED_WRITES) {
+            if results.len().is_multiple_of(PREFETCHED_WRITES) {
                 let next = writes.as_slice().iter().take(PREFETCHED_WRITES);
                 self.state.store().prefetch(next.flat_map(|write| &write.cells));
             }
             let Some(write) = writes.next() else { break };
             self.state.raise_lamport(write.stamp.lamport);
-            let requests = write.request_count() as u64;
+            let request_count = write.request_count() as u64;
             let merge = self.merge(write, output);
             match merge {
                 Merge::Applied | Merge::PartlyApplied => {
-                    self.state.counters_mut().writes_remote += requests
+                    self.state.counters_mut().writes_remote += request_count
                 }
-                Merge::Known => self.state.counters_mut().writes_repeated += requests,
+                Merge::Known => self.state.counters_mut().writes_repeated += request_count,
             }
-            merged.push(merge);
+            results.push(merge);
         }
-        Some(merged)
+        Some(results)
     }
 
-    /// Like `apply`, but also forwards the writes if an experimental overlay asks for that and `may_forward` is set.
+    /// Like `validate_and_merge`, but also forwards the writes if an experimental overlay asks for that and `may_forward` is set.
     /// `carrier` says whether they came by a push or a round.
     pub(crate) fn receive(
         &mut self,
@@ -272,9 +285,9 @@ impl WritePath<'_> {
         output: &mut Output,
     ) -> Option<Vec<Merge>> {
         let incoming = self.gossip.before_merge(self.state, peer, carrier, &writes, may_forward);
-        let merged = self.apply(peer, writes, output)?;
-        self.gossip.after_merge(self.state, incoming, &merged, output);
-        Some(merged)
+        let results = self.validate_and_merge(peer, writes, output)?;
+        self.gossip.after_merge(self.state, incoming, &results, output);
+        Some(results)
     }
 
     /// Merges the roster entry in a peer's handshake, unless it is invalid or not the peer's own.
@@ -295,7 +308,7 @@ impl WritePath<'_> {
     /// Prepares for merging a delta's `writes`. If the sender has the dot of a tombstone, and still sends a cell that
     /// the tombstone would beat, it must have collected that tombstone. The cell has survived there and must survive
     /// here too, so this collects the tombstone first. Returns whether that added any dots to the horizon.
-    pub(crate) fn forget_deletes(
+    pub(crate) fn collect_tombstones_like_peer(
         &mut self,
         peer: NodeId,
         round: RoundId,
@@ -308,8 +321,8 @@ impl WritePath<'_> {
         }
         let Some(link) = self.gossip.peers().live(peer) else { return false };
         // Only a delta's last chunk has the sender's vector. For the others, use its vector from when the link opened.
-        let peer_vector = chunk.captured.as_ref().map_or(&link.held, |it| &it.vector);
-        self.state.forget_deletes(writes, peer_vector, output)
+        let peer_vector = chunk.captured.as_ref().map_or(&link.vector_at_open, |it| &it.vector);
+        self.state.collect_tombstones_like_peer(writes, peer_vector, output)
     }
 
     /// Merges a peer's push. If `relay` names a range of node ids, also passes the push on to those nodes.
@@ -327,11 +340,11 @@ impl WritePath<'_> {
         // The range of nodes shrinks with every hop, so a write cannot circulate.
         let relayed = relay.map(|span| (span, writes.clone()));
         let may_forward = relay.is_none() && !is_strong_mode;
-        let Some(merged) = self.receive(peer, Carrier::Push, writes, may_forward, output) else {
+        let Some(results) = self.receive(peer, Carrier::Push, writes, may_forward, output) else {
             return;
         };
         let Some((span, writes)) = relayed else { return };
-        self.gossip.relay(self.state, now, span, writes, merged, output);
+        self.gossip.relay(self.state, now, span, writes, results, output);
     }
 }
 
@@ -339,22 +352,22 @@ impl TentativeRecord {
     /// Journals the cell as if it had won.
     #[inline]
     fn append(details: CellDetails, cell: &CellWrite, append: &mut Append) -> Self {
-        let record = Self { start: append.mark(), seen: cell.seen.clone() };
-        append.cell(details.stamp, details.dot.seq, details.covers, cell);
+        let record = Self { rollback_point: append.rollback_point(), seen: cell.seen.clone() };
+        append.cell(details.stamp, details.dot.seq, details.replaced_dot_count, cell);
         record
     }
 
     /// Replaces the record unless the cell has won. Nothing else may have been journaled in between.
     #[inline]
-    fn correct(
+    fn correct_unless_won(
         self,
-        CellDetails { stamp, dot, covers, .. }: CellDetails,
+        CellDetails { stamp, dot, replaced_dot_count: covers, .. }: CellDetails,
         key: &Key,
         field: &Field,
         merged: &Merged,
         append: &mut Append,
     ) {
-        let Self { start, seen } = self;
+        let Self { rollback_point: start, seen } = self;
         match merged {
             Merged::Won { .. } => {}
             Merged::Ended { .. } => {

@@ -14,7 +14,7 @@ use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment};
 use crate::protocol::command::task::{Task, TaskResult};
 use crate::protocol::gossip::Gossip;
-use crate::protocol::lifecycle::expiry::{Expiry, claim_cell};
+use crate::protocol::lifecycle::expiry::{Expiry, watermarks_cell};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::Collection;
 use crate::protocol::model::cell::{Cells, Content, Write};
@@ -22,7 +22,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::state::waiters::Waiters;
-use crate::protocol::store::claim::ExpiryClaim;
+use crate::protocol::store::claim::ExpiryWatermarks;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::outcome::{Failure, Outcome, Written};
@@ -56,7 +56,7 @@ impl WritePath<'_> {
             task.execute(self.state.store(), moment, Mode::Eventual, origin, self.state.is_full());
         let written = if task.step.may_grow() {
             self.write_if_room(now, cells, output)
-        } else if cells.len() > flush::AT_ONCE_MAX && task.flush().is_some() {
+        } else if cells.len() > flush::AT_ONCE_MAX && task.flush_scope().is_some() {
             // One write has a size limit, and a flush has none. So a large flush becomes several writes, which readers
             // see as one. If a later write fails, the client learns that the flush was interrupted.
             let _atomic_write = self.state.store().reader().begin_multi_cell_write();
@@ -69,7 +69,7 @@ impl WritePath<'_> {
             self.write(now, cells, output)
         };
         let effects = effects.filter(|_| written.is_ok());
-        Outcome { effects, ..outcome(written, answer) }
+        Outcome { effects, ..outcome_of_write(written, answer) }
     }
 
     /// Like [`Self::execute`] for a plain `SET`, which is always one cell.
@@ -84,7 +84,7 @@ impl WritePath<'_> {
     ) -> Outcome {
         let wall = self.expiry.evaluation_time(self.state, wall);
         let cell = self.state.cell_write(key, Content::from(value), wall);
-        outcome(self.write_if_room(now, smallvec![cell], output), Answer::Ok)
+        outcome_of_write(self.write_if_room(now, smallvec![cell], output), Answer::Ok)
     }
 
     /// Like [`Self::write`], but at the memory limit it accepts only deletes.
@@ -100,7 +100,7 @@ impl WritePath<'_> {
         if cells.is_empty() {
             return Ok(None);
         }
-        let write = stamp(self.state, cells).ok_or(Failure::Exhausted)?;
+        let write = stamped_write(self.state, cells).ok_or(Failure::Exhausted)?;
         let value_bytes_max = self.state.config().value_bytes_max;
         let mut values = write.cells.iter().filter_map(|cell| cell.content.value());
         if !write.is_well_formed() || values.any(|value| value.len() > value_bytes_max) {
@@ -121,7 +121,7 @@ impl WritePath<'_> {
         cells: impl Into<Cells>,
         output: &mut Output,
     ) -> Option<(Stamp, Dot)> {
-        let write = stamp(self.state, cells.into())?;
+        let write = stamped_write(self.state, cells.into())?;
         assert!(write.is_well_formed(), "an internal write is malformed");
         Some(self.commit(
             now,
@@ -154,20 +154,22 @@ impl WritePath<'_> {
     pub(crate) fn write_watermark(
         &mut self,
         now: Time,
-        watermark: ExpiryClaim,
+        watermark: ExpiryWatermarks,
         output: &mut Output,
     ) {
-        let Some((watermark, cell)) = claim_cell(self.state, watermark, output) else { return };
+        let Some((watermark, cell)) = watermarks_cell(self.state, watermark, output) else {
+            return;
+        };
         if let Some((stamp, dot)) = self.write_internal(now, [cell], output) {
             output.events.push(Event::Claimed { dot });
-            self.expiry.record_claim(self.state, now, watermark, stamp);
+            self.expiry.record_published(self.state, now, watermark, stamp);
         }
     }
 
-    /// Continues under a new origin, with an incarnation number above `after`.
-    pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
+    /// Continues under a new origin, with an incarnation number above `incarnation_above`.
+    pub(crate) fn begin_incarnation(&mut self, incarnation_above: u64, output: &mut Output) {
         self.roster.record_ended(self.state, [self.state.config().incarnation]);
-        self.state.begin_incarnation(after, output);
+        self.state.begin_incarnation(incarnation_above, output);
         self.roster.forget_own_entry();
         self.gossip.forget_reports();
     }
@@ -175,7 +177,7 @@ impl WritePath<'_> {
 
 /// Makes a write of `cells`, with a Lamport stamp above every stamp that this node has seen, and with the node's next
 /// dots, one per cell. Returns `None` if a counter would overflow.
-fn stamp(state: &Replicated, cells: Cells) -> Option<Write> {
+fn stamped_write(state: &Replicated, cells: Cells) -> Option<Write> {
     let (count, Dot { origin, seq }) = (cells.len() as u64, state.last_dot());
     let lamport = state.lamport().after(count)?;
     seq.checked_add(count)?;
@@ -187,8 +189,8 @@ type WriteResult = Result<Option<Written>, Failure>;
 
 /// Returns the task's `answer` if its write has succeeded, and otherwise the write's failure.
 #[inline]
-fn outcome(written: WriteResult, answer: Answer) -> Outcome {
-    written.map_or_else(Outcome::failed, |written| Outcome::answered(answer).with(written))
+fn outcome_of_write(written: WriteResult, answer: Answer) -> Outcome {
+    written.map_or_else(Outcome::failed, |written| Outcome::answered(answer).with_writes(written))
 }
 
 #[cfg(test)]
@@ -206,7 +208,7 @@ mod tests {
         let write = |state: &mut Replicated| {
             let cells =
                 [b"a", b"b"].map(|key| state.cell_write(key, Content::Tombstone, WallTime(0)));
-            let write = stamp(state, cells.into_iter().collect()).unwrap();
+            let write = stamped_write(state, cells.into_iter().collect()).unwrap();
             state.issue(&write, &mut Output::default());
             (write.stamp.lamport, write.seq, write.stamp.origin)
         };

@@ -2,9 +2,9 @@
 
 use super::WritePath;
 use crate::protocol::lifecycle::restore::{
-    BackedUp, RestoreRefused, Restored, missing, next_write,
+    BackedUp, RestoreRefused, Restored, select_missing, take_next_write,
 };
-use crate::protocol::model::cell::{CellWrite, KeptCell};
+use crate::protocol::model::cell::{CellWrite, StoredCell};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::outcome::Failure;
@@ -24,7 +24,7 @@ impl WritePath<'_> {
     ) -> Result<(), RestoreRefused> {
         // If the key has expired here, `reset_cells` delete what is left of it. They go at the start of the first
         // write.
-        let (mut reset_cells, mut missing) = missing(
+        let (mut reset_cells, mut missing) = select_missing(
             self.state,
             self.expiry.evaluation_time(self.state, self.state.wall()),
             cells,
@@ -32,7 +32,7 @@ impl WritePath<'_> {
         );
         // A key goes into one write if it fits, so that no peer shows a part of it.
         while !missing.is_empty() {
-            let batch = next_write(&mut missing);
+            let batch = take_next_write(&mut missing);
             let reset_cells = std::mem::take(&mut reset_cells);
             counts.restored += self.rewrite(now, reset_cells, batch, output)?;
         }
@@ -45,7 +45,7 @@ impl WritePath<'_> {
         &mut self,
         now: Time,
         reset_cells: Vec<CellWrite>,
-        cells: Vec<KeptCell>,
+        cells: Vec<StoredCell>,
         output: &mut Output,
     ) -> Result<u64, RestoreRefused> {
         let Some(greatest) = cells.iter().map(|kept| kept.stamp).max() else { return Ok(0) };
@@ -58,9 +58,10 @@ impl WritePath<'_> {
         self.state.raise_lamport(greatest.lamport);
         let count = cells.len() as u64;
         // Each cell gets this replica's causal context in place of the backup's.
-        let rewritten = cells.into_iter().map(|KeptCell { cell, .. }| {
+        let rewritten = cells.into_iter().map(|StoredCell { cell, .. }| {
             let CellWrite { key, field, content, .. } = cell;
-            let (key, seen) = self.state.store().prepare(&key, &field, self.state.config().origin);
+            let (key, seen) =
+                self.state.store().prepare_write(&key, &field, self.state.config().origin);
             CellWrite { key, field, content, seen }
         });
         let rewritten = reset_cells.into_iter().chain(rewritten).collect();

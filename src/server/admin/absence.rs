@@ -50,19 +50,19 @@ pub(crate) struct MemberOrphans {
 pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
     let mut status = BacklogStatus::default();
     let mut retired = BTreeMap::<NodeId, Absent>::new();
-    // The home replica's roster lists the whole cluster, so it decides: a member that only a data shard (`is_placed`)
+    // The home replica's roster lists the whole cluster, so it decides: a member that only a data shard (`is_data_shard`)
     // has retired is taken off the list again. This relies on `all` returning the home replica last.
     for replica in replicas.all() {
         let guard = replica.lock();
         let shard = guard.shard();
         status.bytes += shard.backlog_bytes();
-        status.size_bytes = shard.backlog_size();
+        status.size_bytes = shard.backlog_bytes_max();
         for (node, member) in shard.members() {
             if member.state == State::Retired {
                 let (id, name) = (node.to_string(), member.name.clone());
                 let absent = retired.entry(node).or_insert(Absent { node: id, name, past: false });
                 absent.past |= !shard.roster().has_backlog(node);
-            } else if !replica.is_placed {
+            } else if !replica.is_data_shard {
                 retired.remove(&node);
             }
         }
@@ -89,7 +89,7 @@ pub(crate) fn orphan_counts(replicas: &Replicas) -> Vec<MemberOrphans> {
 }
 
 fn count_own_orphans(replicas: &Replicas) -> usize {
-    replicas.data().iter().map(|it| it.lock().shard().orphan_store().unapplied()).sum()
+    replicas.data().iter().map(|it| it.lock().shard().orphan_store().unapplied_count()).sum()
 }
 
 /// Periodically passes each replica the other replicas' backlog size, and publishes this node's orphan count in the
@@ -106,7 +106,7 @@ fn share_totals(replicas: &Replicas) {
     let bytes: Vec<_> = all.iter().map(|it| it.lock().shard().backlog_bytes()).collect();
     let total: usize = bytes.iter().sum();
     for (replica, own_bytes) in all.iter().zip(bytes) {
-        replica.lock().data.shard.share_backlog(total - own_bytes);
+        replica.lock().guarded.shard.set_other_backlog_bytes(total - own_bytes);
     }
     let (home, count) = (&replicas.home, count_own_orphans(replicas));
     if home.takes_writes() {

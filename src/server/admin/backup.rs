@@ -34,7 +34,7 @@ use crate::net::{IdentityError, NodeIdentity};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::record::{Append, RECORD_VERSION, RecordError};
-use crate::protocol::restore::{BackedUp, Extent, RestoreRefused, Restored, cells};
+use crate::protocol::restore::{BackedUp, BackupHistory, RestoreRefused, Restored, cells};
 use crate::protocol::store::Cursor;
 use crate::protocol::strong::BackupSource;
 use crate::server::host::identity::IDENTITY_BLOB;
@@ -114,11 +114,11 @@ pub struct Backup {
     _node: NodeKeepAlive,
     /// `None` once the stream has ended or failed.
     writer: Option<BackupWriter>,
-    next: Next,
+    next: NextSection,
     /// The shards to read, if the cluster is partitioned.
     collector: Option<Collector>,
     /// How often the node had resynced when the version vector was copied. A further resync aborts the backup.
-    resyncs: u64,
+    resync_count: u64,
 }
 
 /// Keeps a node running while its backup or restore lasts.
@@ -126,11 +126,11 @@ type NodeKeepAlive = Arc<dyn Any + Send + std::marker::Sync>;
 
 /// The part of the backup to produce next.
 #[derive(Debug)]
-enum Next {
+enum NextSection {
     /// The file header with the description, already encoded.
-    Beginning(Vec<u8>),
+    FileHeader(Vec<u8>),
     /// The version vector, and the other state that is not cells.
-    Head,
+    VectorAndState,
     Cells(Cursor),
     End,
 }
@@ -196,7 +196,7 @@ struct BackupDecoder {
     /// The description's other fields; the default until the description has been read.
     provenance: Provenance,
     /// How many cells were decoded, to check against the trailer.
-    cells: u64,
+    cell_count: u64,
 }
 
 /// A backup's encoded records, and the cells decoded from them.
@@ -205,11 +205,11 @@ type Piece = (Vec<u8>, Vec<BackedUp>);
 impl Provenance {
     fn check_unpartitioned(&self) -> Result<(), MakeError> {
         let Some(layout) = self.layout else { return Ok(()) };
-        let why = format!(
+        let message = format!(
             "the backup is of a partitioned cluster ({layout}) and cannot become a data directory. Start \
              an empty cluster, with any --shards or none, and run `quorumor restore` without --data"
         );
-        Err(MakeError::Read(io::Error::new(io::ErrorKind::Unsupported, why)))
+        Err(MakeError::Read(io::Error::new(io::ErrorKind::Unsupported, message)))
     }
 }
 
@@ -237,10 +237,10 @@ impl BackupDecoder {
                     let offset = self.reader.bytes();
                     let cells = cells(&records)
                         .map_err(|source| RestoreError::Records { offset, source })?;
-                    self.cells += cells.len() as u64;
+                    self.cell_count += cells.len() as u64;
                     return Ok(Some((records, cells)));
                 }
-                BackupPart::End(summary) if summary.cells != self.cells => {
+                BackupPart::End(summary) if summary.cells != self.cell_count => {
                     let what = "its contents do not match its trailer";
                     return Err(BackupError::Damaged { offset: self.reader.bytes(), what }.into());
                 }
@@ -291,12 +291,12 @@ impl From<BeginBackupError> for BackupRefused {
 fn serving_replicas(admin: &Admin, shard: ShardId) -> Vec<NodeId> {
     let stored = admin.requests.router.table();
     let placement = stored.table.placement(shard).filter(|placement| placement.is_open);
-    reachable(admin, placement.into_iter().flat_map(|placement| placement.serving()))
+    reachable_nodes(admin, placement.into_iter().flat_map(|placement| placement.serving()))
 }
 
 /// Filters `nodes` to this node, which comes first, and its linked peers.
-fn reachable(admin: &Admin, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
-    let up = admin.replicas.home.reached();
+fn reachable_nodes(admin: &Admin, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+    let up = admin.replicas.home.reachable_nodes();
     let mut nodes: Vec<_> = nodes.filter(|node| up.contains(node)).collect();
     nodes.sort_by_key(|node| *node != admin.host.id);
     nodes
@@ -334,14 +334,14 @@ impl Backup {
         let mut backup_id = [0; 16];
         getrandom::fill(&mut backup_id).map_err(|error| BeginBackupError::Random(error.into()))?;
         let (writer, beginning) = BackupWriter::begin(backup_id, &json);
-        let next = Next::Beginning(beginning);
+        let next = NextSection::FileHeader(beginning);
         Ok(Self {
             admin: Arc::clone(admin),
             _node: node,
             writer: Some(writer),
             next,
             collector,
-            resyncs: 0,
+            resync_count: 0,
         })
     }
 
@@ -362,40 +362,44 @@ impl Backup {
     /// Like [`Self::next_bytes`], without blocking and with the reason for an early end.
     pub(crate) async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, BackupAborted> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
-        // `Next::Head` is left in `self.next` because it follows `Beginning`. In the other cases, the end of this
-        // function overwrites it. A collector tracks its own position, so with a collector only `Beginning` matters.
-        let slice = match (std::mem::replace(&mut self.next, Next::Head), &mut self.collector) {
-            (Next::Beginning(bytes), _) => {
+        // `NextSection::VectorAndState` is left in `self.next` because it follows `FileHeader`. In the other cases, the end of this
+        // function overwrites it. A collector tracks its own position, so with a collector only `FileHeader` matters.
+        let slice = match (
+            std::mem::replace(&mut self.next, NextSection::VectorAndState),
+            &mut self.collector,
+        ) {
+            (NextSection::FileHeader(bytes), _) => {
                 self.writer = Some(writer);
                 return Ok(Some(bytes));
             }
             (_, Some(collector)) => collector.next().await,
-            (Next::Head, None) => Ok(Some(self.head_slice())),
-            (Next::Cells(from), None) => self.cells_slice(&from).map(Some),
-            (Next::End, None) => Ok(None),
+            (NextSection::VectorAndState, None) => Ok(Some(self.vector_slice())),
+            (NextSection::Cells(from), None) => self.cells_slice(&from).map(Some),
+            (NextSection::End, None) => Ok(None),
         };
         let Some(slice) = slice.inspect_err(|error| log::warn!("backup aborted: {error}"))? else {
             let (trailer, _) = writer.end();
             return Ok(Some(trailer));
         };
         let bytes = writer.piece(&slice.records, slice.cells);
-        (self.writer, self.next) = (Some(writer), slice.next.map_or(Next::End, Next::Cells));
+        (self.writer, self.next) =
+            (Some(writer), slice.next.map_or(NextSection::End, NextSection::Cells));
         Ok(Some(bytes))
     }
 
     /// Copies the version vector. Also notes how often the node has resynced (`rebuilds`), so that `cells_slice` can
     /// detect a later resync, which would invalidate that vector.
-    fn head_slice(&mut self) -> Slice {
+    fn vector_slice(&mut self) -> Slice {
         let (guard, mut append) = (self.admin.replicas.home.lock(), Append::default());
         guard.shard().export_head(&mut append);
-        self.resyncs = guard.shard().counters().rebuilds;
+        self.resync_count = guard.shard().counters().rebuilds;
         Slice { records: append.records.into(), cells: 0, next: Some(Cursor::default()) }
     }
 
     /// Copies the slice of an unpartitioned store that begins at `from`.
     fn cells_slice(&self, from: &Cursor) -> Result<Slice, BackupAborted> {
         let guard = self.admin.replicas.home.lock();
-        if guard.shard().counters().rebuilds != self.resyncs {
+        if guard.shard().counters().rebuilds != self.resync_count {
             // The version vector at the start of the backup no longer matches this node's data.
             return Err(BackupAborted("this node started a resync".to_owned()));
         }
@@ -436,7 +440,7 @@ impl Restore {
     pub async fn finish(self) -> Result<Restored, RestoreError> {
         let Self { admin, decoder, counts, _node } = self;
         decoder.finish()?;
-        let synced = admin.replicas.home.synced().await;
+        let synced = admin.replicas.home.sync_and_wait().await;
         synced.map_err(|stopped| RestoreError::Unwritable { reason: stopped.to_string() })?;
         Ok(counts)
     }
@@ -571,7 +575,7 @@ fn write_directory(
     let (journal, _) = Journal::open(&directory, options, &mut |_| Ok(()), &mut |_| {})?;
     let mut writer = journal.begin_snapshot()?;
     // Gathers the backup's version vector and latest epoch, from which the new generation branches off.
-    let mut extent = Extent::default();
+    let mut extent = BackupHistory::default();
     let (summary, provenance) = read_pieces(source, progress, |provenance, records, cells| {
         provenance.check_unpartitioned()?;
         extent.add(records, cells);
@@ -581,7 +585,7 @@ fn write_directory(
     provenance.check_unpartitioned()?;
     let mut append = Append::default();
     let generation_id = getrandom::u64().map_err(IdentityError::from)?;
-    provenance.source.fork(generation_id, extent.epoch, &extent.held, &mut append);
+    provenance.source.fork(generation_id, extent.epoch, &extent.vector, &mut append);
     writer.write(&append.records)?;
     writer.finish()?;
     journal.close();
@@ -598,14 +602,14 @@ fn read_pieces<E: From<MakeError>>(
     let mut buffer = vec![0; READ_BYTES];
     let (mut live, mut deleted, mut bytes) = (0, 0, 0);
     loop {
-        let count = match source.read(&mut buffer) {
+        let read_bytes = match source.read(&mut buffer) {
             Ok(0) => break,
             Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(MakeError::Read(error).into()),
         };
-        bytes += count as u64;
-        decoder.push(buffer.get(..count).unwrap_or_default());
+        bytes += read_bytes as u64;
+        decoder.push(buffer.get(..read_bytes).unwrap_or_default());
         while let Some((records, cells)) = decoder.next_piece().map_err(MakeError::from)? {
             for cell in cells.iter().filter(|BackedUp(kept)| !kept.cell.key.is_internal()) {
                 if cell.is_deletion() {

@@ -66,7 +66,7 @@ impl ClusterRecord {
 pub(crate) struct ClusterFile {
     home: Arc<Replica>,
     /// `None` without a data directory, and once the node is closed.
-    open: Mutex<Option<OpenFile>>,
+    open_file: Mutex<Option<OpenFile>>,
 }
 
 struct OpenFile {
@@ -85,12 +85,12 @@ impl ClusterFile {
         latest: ClusterRecord,
     ) -> Self {
         let open = directory.map(|directory| OpenFile { directory, latest, write_failed: false });
-        Self { home, open: Mutex::new(open) }
+        Self { home, open_file: Mutex::new(open) }
     }
 
     /// Releases the directory, so that it can be unlocked. Blocks during a write.
     pub(crate) fn close(&self) {
-        self.open.lock().take();
+        self.open_file.lock().take();
     }
 
     /// Copies the roster to the network layer, and starts a write of the file if that is out of date. The returned
@@ -105,17 +105,21 @@ impl ClusterFile {
         drop(guard);
         let membership = host.net().update_membership(members, has_data);
         let write = host.config.storage.as_ref().and_then(|_| {
-            let mut known = host.addresses.of_peers(host.net());
-            let with_addresses = |id: NodeId| (id, known.remove(&id).unwrap_or_default());
-            let active: BTreeMap<NodeId, Vec<SocketAddr>> =
+            let mut known_addresses = host.addresses.of_peers(host.net());
+            let with_addresses = |id: NodeId| (id, known_addresses.remove(&id).unwrap_or_default());
+            let active_addresses: BTreeMap<NodeId, Vec<SocketAddr>> =
                 active_peers.into_iter().map(with_addresses).collect();
             let file = Arc::clone(self);
-            let is_unchanged =
-                |open: &OpenFile| self.new_contents(open, membership.clone(), &active).is_none();
+            let is_unchanged = |open: &OpenFile| {
+                self.new_contents(open, membership.clone(), &active_addresses).is_none()
+            };
             // Do not block on a write in progress. If the lock is taken, `update` compares the contents later.
-            let is_current =
-                self.open.try_lock().is_some_and(|open| open.as_ref().is_none_or(is_unchanged));
-            (!is_current).then(|| task::spawn_blocking(move || file.update(membership, &active)))
+            let is_current = self
+                .open_file
+                .try_lock()
+                .is_some_and(|open| open.as_ref().is_none_or(is_unchanged));
+            (!is_current)
+                .then(|| task::spawn_blocking(move || file.update(membership, &active_addresses)))
         });
         async {
             if let Some(write) = write {
@@ -124,15 +128,15 @@ impl ClusterFile {
         }
     }
 
-    /// Returns the new contents, or `None` if the file is current. An `active` member without known addresses keeps its
+    /// Returns the new contents, or `None` if the file is current. An `active_addresses` member without known addresses keeps its
     /// previous ones.
     fn new_contents(
         &self,
         OpenFile { latest, write_failed, .. }: &OpenFile,
         membership: Membership,
-        active: &BTreeMap<NodeId, Vec<SocketAddr>>,
+        active_addresses: &BTreeMap<NodeId, Vec<SocketAddr>>,
     ) -> Option<ClusterRecord> {
-        let addresses = active.iter().filter_map(|(&id, current)| {
+        let addresses = active_addresses.iter().filter_map(|(&id, current)| {
             if current.is_empty() {
                 Some((id, latest.addresses.get(&id)?.clone()))
             } else {
@@ -145,9 +149,9 @@ impl ClusterFile {
     }
 
     /// Writes the file if it has changed. Blocks.
-    fn update(&self, membership: Membership, active: &BTreeMap<NodeId, Vec<SocketAddr>>) {
-        let Some(open) = &mut *self.open.lock() else { return };
-        let Some(record) = self.new_contents(open, membership, active) else { return };
+    fn update(&self, membership: Membership, active_addresses: &BTreeMap<NodeId, Vec<SocketAddr>>) {
+        let Some(open) = &mut *self.open_file.lock() else { return };
+        let Some(record) = self.new_contents(open, membership, active_addresses) else { return };
         let OpenFile { directory, latest, write_failed } = open;
         let bytes = rmp_serde::to_vec_named(&record).expect("ids and text can be encoded");
         let written = directory.write_blob(BLOB, &bytes);

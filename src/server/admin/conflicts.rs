@@ -71,9 +71,9 @@ impl ConflictFile {
         let host = &replicas.home.host;
         match directory.as_ref().map(read_file) {
             Some(Ok(Some(Saved { records, dropped }))) => {
-                let kept = &mut host.conflicts.lock().records;
-                records.into_iter().for_each(|it| kept.add(it, host.memory.limit()));
-                kept.dropped = kept.dropped.saturating_add(dropped);
+                let stored = &mut host.conflicts.lock().records;
+                records.into_iter().for_each(|it| stored.add(it, host.memory.limit()));
+                stored.dropped_count = stored.dropped_count.saturating_add(dropped);
             }
             Some(Err(error)) => {
                 log::warn!("the records of earlier conflicts are lost, but no data: {error}");
@@ -108,9 +108,9 @@ impl ConflictFile {
         fill_in_writer_names(&self.replicas);
         let Some(directory) = &*directory else { return Ok(()) };
         let saved = {
-            let kept = &self.host().conflicts.lock().records;
-            let records = kept.newest_first(None).into_iter().rev().cloned().collect();
-            Saved { records, dropped: kept.dropped }
+            let stored = &self.host().conflicts.lock().records;
+            let records = stored.newest_first(None).into_iter().rev().cloned().collect();
+            Saved { records, dropped: stored.dropped_count }
         };
         let bytes = rmp_serde::to_vec_named(&saved).expect("numbers and bytes can be encoded");
         let written = directory.write_blob_up_to(BLOB, &bytes, BLOB_BYTES_MAX);
@@ -134,7 +134,7 @@ impl ConflictFile {
         {
             let conflicts = &mut *self.host().conflicts.lock();
             // Clearing all records also resets the count of dropped ones, which the file contains.
-            let dropped = conflicts.records.dropped;
+            let dropped = conflicts.records.dropped_count;
             conflicts.is_changed |= !conflicts.records.clear(key).is_empty() || dropped > 0;
         }
         let file = Arc::clone(self);
@@ -166,29 +166,36 @@ fn fill_in_writer_names(replicas: &Replicas) {
     let conflicts = &replicas.home.host.conflicts;
     // One key for each unnamed writer. The key leads to the replica whose roster knows that writer.
     let key_by_origin = BTreeMap::from_iter(
-        conflicts.lock().records.unnamed().map(|(key, stamp, _)| (stamp.origin, key.clone())),
+        conflicts
+            .lock()
+            .records
+            .missing_writer_names()
+            .map(|(key, stamp, _)| (stamp.origin, key.clone())),
     );
     // The records' lock is not held during the lookups, because a shard's lock must be taken before it.
     let look_up = |(origin, key): (_, Key)| {
-        let name = Version::name(replicas.of_key(&key)?.lock().shard(), origin)?;
+        let name = Version::writer_name(replicas.of_key(&key)?.lock().shard(), origin)?;
         Some((origin, name))
     };
     let names = BTreeMap::from_iter(key_by_origin.into_iter().filter_map(look_up));
     let conflicts = &mut *conflicts.lock();
     // As a fallback, use the names that were cached when the conflicts occurred. The replica may be gone by now.
     let cached_names = conflicts.take_writers();
-    for (_, stamp, writer) in conflicts.records.unnamed() {
+    for (_, stamp, writer) in conflicts.records.missing_writer_names() {
         *writer =
             names.get(&stamp.origin).cloned().or_else(|| cached_names.get(&stamp.origin)?.clone());
     }
 }
 
-/// Confirms the pending records that are at least `age` old, or all if `age` is zero. A record whose losing value is
+/// Confirms the pending records that are at least `age_min` old, or all if `age_min` is zero. A record whose losing value is
 /// visible again is dropped instead.
-fn confirm_pending(replicas: &Replicas, age: Duration) {
+fn confirm_pending(replicas: &Replicas, age_min: Duration) {
     let (host, now) = (&replicas.home.host, wall().0);
-    let until =
-        WallTime(if age.is_zero() { u64::MAX } else { now.saturating_sub(age.as_millis() as u64) });
+    let until = WallTime(if age_min.is_zero() {
+        u64::MAX
+    } else {
+        now.saturating_sub(age_min.as_millis() as u64)
+    });
     let is_visible_again = |record: &Record| {
         replicas.of_key(&record.key).is_some_and(|replica| replica.reader.reflects_loser(record))
     };
@@ -219,13 +226,16 @@ pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
         && let Some(mut record) = rest.next().cloned()
     {
         if query.shortens {
-            record.sides_mut().into_iter().for_each(|side| _ = side.shorten(TRUNCATED_BYTES));
+            record
+                .sides_mut()
+                .into_iter()
+                .for_each(|side| _ = side.truncate_value(TRUNCATED_BYTES));
         }
         bytes += record.bytes();
         records.push(record);
     }
     let has_more = rest.next().is_some();
-    RecordsPage { records, has_more, dropped: conflicts.records.dropped, now }
+    RecordsPage { records, has_more, dropped: conflicts.records.dropped_count, now }
 }
 
 /// Expires, reports and saves the records until the node closes.
@@ -259,10 +269,10 @@ pub(crate) async fn save_periodically(file: Weak<ConflictFile>) {
 }
 
 /// Formats the log line for writes that have lost. It omits the values, since reading those needs a password.
-fn log_line(node: &str, count: u64, key: &Key) -> String {
+fn log_line(writer: &str, count: u64, key: &Key) -> String {
     const KEY_BYTES_MAX: usize = 60;
     let (_, name) = Database::split(key);
-    let (node, key) = (printable(node), quoted_start(name, KEY_BYTES_MAX));
+    let (node, key) = (printable(writer), quoted_start(name, KEY_BYTES_MAX));
     let what = match count {
         1 => format!("{node}'s write to {key} lost to a concurrent write"),
         _ => format!("{count} writes lost to concurrent writes, most recently {node}'s to {key}"),

@@ -46,16 +46,17 @@ pub(crate) fn of(admin: &Admin) -> Diagnosis {
     }
     let (home, overview) = (&admin.replicas.home, admin.procedures.overview());
     let mut diagnoser = Diagnoser::new(home.lock().shard(), overview.as_ref(), admin.host.now());
-    // Add the data shards of a partitioned cluster (`is_placed`). An unpartitioned node has only `home`.
-    for replica in admin.requests.router.serving().iter().filter(|it| it.is_placed) {
+    // Add the data shards of a partitioned cluster (`is_data_shard`). An unpartitioned node has only `home`.
+    for replica in admin.requests.router.serving().iter().filter(|it| it.is_data_shard) {
         diagnoser.add_replica(replica.lock().shard());
     }
     // What the node is limited to, and why. The text follows "Serving only".
-    let restriction = home.refuses_writes().map(|why| format!("reads: {why}"));
+    let restriction = home.write_refusal().map(|why| format!("reads: {why}"));
     let restriction =
-        restriction.or_else(|| Some(format!("reads and deletes: {}", home.shortage()?)));
+        restriction.or_else(|| Some(format!("reads and deletes: {}", home.shortage_refusal()?)));
     let diagnosis = diagnoser.conclude(restriction.as_deref());
-    *admin.outage.lock() = (diagnosis.service == Service::Blocked).then(|| diagnosis.to_string());
+    *admin.outage_text.lock() =
+        (diagnosis.service == Service::Blocked).then(|| diagnosis.to_string());
     diagnosis
 }
 
@@ -64,10 +65,10 @@ pub(crate) fn of(admin: &Admin) -> Diagnosis {
 #[inline]
 pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
     if let Err(failure) = &mut outcome.answer
-        && let Some(error_start) = failure.outage()
-        && let Some(diagnosis) = &*admin.outage.lock()
+        && let Some(error_start) = failure.outage_prefix()
+        && let Some(diagnosis) = &*admin.outage_text.lock()
     {
-        *failure = Failure::Reported(format!("{error_start} {diagnosis}"));
+        *failure = Failure::Text(format!("{error_start} {diagnosis}"));
     }
     outcome
 }

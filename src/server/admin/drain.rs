@@ -58,8 +58,10 @@ pub(super) async fn drain_home(members: &Members, deadline: Instant) -> Handover
         log::warn!("stopping without passing the vote on: {error}");
     }
     // Let a running change of the voters finish. Until then the others may need this node for their quorum.
-    let limit = deadline.min(Instant::now() + VOTER_CHANGE_TIME);
-    while home.lock().shard().is_changing_voters(home.host.now()) && Instant::now() < limit {
+    let voter_change_deadline = deadline.min(Instant::now() + VOTER_CHANGE_TIME);
+    while home.lock().shard().is_changing_voters(home.host.now())
+        && Instant::now() < voter_change_deadline
+    {
         task::sleep(VOTER_POLL_INTERVAL).await;
     }
     announce_stop(home).await;
@@ -93,7 +95,7 @@ pub(super) fn log_unconfirmed(home: &Replica, handovers: &[(Arc<Replica>, Handov
             "stopping although the peers may lack up to {}, which the data directory keeps until the next start",
             counted(unconfirmed_writes, "write")
         );
-    } else if unconfirmed_keys > 0 && home.lock().shard().roster().actives().count() > 1 {
+    } else if unconfirmed_keys > 0 && home.lock().shard().roster().active_members().count() > 1 {
         log::info!(
             "stopping with the last reachable copy of {}, which the data directory keeps",
             counted(unconfirmed_keys, "key")
@@ -117,7 +119,7 @@ pub(super) async fn announce_stop(replica: &Replica) {
             (guard.shard().vector().clone(), guard.shard().peers().next().is_some())
         };
         let deadline = Instant::now() + 2 * CONFIRM_TIME;
-        if !has_peer || !replica.is_copied(&vector, || deadline).await || is_announced {
+        if !has_peer || !replica.wait_until_copied(&vector, || deadline).await || is_announced {
             return;
         }
         replica.lock().change(|shard, now, output| shard.announce_shutdown(now, output));
@@ -158,12 +160,15 @@ pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover
         }
         let round_trip = replica.host.net().peers().iter().map(|it| it.round_trip).max();
         let confirm_timeout = CONFIRM_TIME + 2 * round_trip.unwrap_or_default();
-        if replica.is_copied(&vector, || deadline.min(Instant::now() + confirm_timeout)).await {
+        if replica
+            .wait_until_copied(&vector, || deadline.min(Instant::now() + confirm_timeout))
+            .await
+        {
             return Handover::Confirmed;
         }
         if !std::mem::replace(&mut has_logged, true) {
-            let left = deadline.saturating_duration_since(Instant::now());
-            log::info!("handing data over to a peer before stopping, for at most {left:.0?}");
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            log::info!("handing data over to a peer before stopping, for at most {time_left:.0?}");
         }
     }
     handover

@@ -19,11 +19,12 @@ pub(crate) struct Holding {
 pub(crate) fn of(admin: &Admin) -> Vec<Holding> {
     let serving = admin.requests.router.serving();
     let entry_for = |reason| {
-        let mut waiting = serving.iter().filter(|it| it.state().wait() == Some(reason)).peekable();
+        let mut waiting =
+            serving.iter().filter(|it| it.state().read_wait_reason() == Some(reason)).peekable();
         // No entry unless some replica waits for this reason.
         waiting.peek()?;
-        // `is_placed` means a data shard of a partitioned cluster.
-        let partitioned = waiting.filter(|replica| replica.is_placed);
+        // `is_data_shard` means a data shard of a partitioned cluster.
+        let partitioned = waiting.filter(|replica| replica.is_data_shard);
         let shards: Vec<_> = partitioned.map(|replica| u64::from(replica.id.0)).collect();
         let prefix = match shards[..] {
             [] => String::new(),

@@ -50,7 +50,7 @@ pub struct MemberLevel {
 impl WireStatus {
     pub(crate) fn of(replicas: &Replicas) -> Self {
         let shards = replicas
-            .placed()
+            .all_but_home()
             .iter()
             .map(|it| ShardLevel { shard: it.id.0, level: it.lock().shard().wire_level() })
             .collect();
@@ -58,7 +58,7 @@ impl WireStatus {
         let shard = guard.shard();
         let members = shard.member_levels().map(|(node, max)| {
             let name = name_in(shard, node).unwrap_or_default().to_owned();
-            let link = replicas.home.host.net().level(node);
+            let link = replicas.home.host.net().link_level(node);
             MemberLevel { node: node.to_string(), name, max, link }
         });
         Self { level: shard.wire_level(), min, max, members: members.collect(), shards }

@@ -181,7 +181,7 @@ impl Members {
             address: Some(self.home.host.net().local_address().to_string()),
             state: MemberState::Up,
             this: true,
-            since_seconds: Some(self.home.host.epoch.elapsed().as_secs_f64()),
+            since_seconds: Some(self.home.host.clock_zero.elapsed().as_secs_f64()),
             round_trip_ms: None,
         };
         let peers = self.home.host.net().peers().into_iter();
@@ -229,7 +229,7 @@ impl Members {
 
     /// Returns a warning if continuing without the absent members could split the cluster. Any advice to do so must
     /// include it.
-    pub(crate) fn split_caution(&self) -> Option<&'static str> {
+    pub(crate) fn split_warning(&self) -> Option<&'static str> {
         self.home.lock().shard().split_warning()
     }
 
@@ -253,7 +253,7 @@ impl Members {
         match self.retire_id(node) {
             Reply::Written { .. } => Ok(MemberStatus { state: MemberState::Retired, ..member }),
             Reply::Unwritable => {
-                Err(MemberError::Unwritable { why: self.home.refuses_writes().unwrap_or_default() })
+                Err(MemberError::Unwritable { why: self.home.write_refusal().unwrap_or_default() })
             }
             // Retiring a member twice is not an error.
             _ if member.state == MemberState::Retired => Ok(member),
@@ -318,7 +318,7 @@ impl Members {
             // Use the whole vector, because this node may have the only copy of writes of its earlier origins, or of
             // other nodes.
             let vector = self.home.lock().shard().vector().clone();
-            if !self.home.is_copied(&vector, || deadline).await {
+            if !self.home.wait_until_copied(&vector, || deadline).await {
                 return Err(LeaveError::NotCovered { within });
             }
         }
@@ -335,24 +335,24 @@ impl Members {
 
 /// Finds a member by name, or else by id prefix. Among members of the same name it prefers one that is down. That is
 /// typically the old identity of a machine that lost its directory, which the operator wants to retire.
-fn find(mut found: Vec<MemberStatus>, wanted: &str) -> Result<MemberStatus, MemberError> {
+fn find(mut members: Vec<MemberStatus>, wanted: &str) -> Result<MemberStatus, MemberError> {
     let is_named = |member: &MemberStatus| !wanted.is_empty() && member.name == wanted;
     let is_named_and_down =
         |member: &MemberStatus| is_named(member) && member.state == MemberState::Down;
     let prefix = wanted.to_ascii_lowercase();
-    if found.iter().any(is_named_and_down) {
-        found.retain(is_named_and_down);
-    } else if found.iter().any(is_named) {
-        found.retain(is_named);
+    if members.iter().any(is_named_and_down) {
+        members.retain(is_named_and_down);
+    } else if members.iter().any(is_named) {
+        members.retain(is_named);
     } else {
-        found.retain(|member| !prefix.is_empty() && member.node.starts_with(&prefix));
+        members.retain(|member| !prefix.is_empty() && member.node.starts_with(&prefix));
     }
     let wanted = wanted.to_owned();
-    match (found.pop(), found.is_empty()) {
+    match (members.pop(), members.is_empty()) {
         (None, _) => Err(MemberError::Unknown { wanted }),
         (Some(only), true) => Ok(only),
         (Some(last), false) => {
-            let all = found.into_iter().chain([last]).take(CANDIDATES_MAX);
+            let all = members.into_iter().chain([last]).take(CANDIDATES_MAX);
             let candidates = all.map(|member| format!("{} ({})", member.node, member.name));
             Err(MemberError::Ambiguous { wanted, candidates: candidates.collect() })
         }

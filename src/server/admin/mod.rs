@@ -52,7 +52,7 @@ pub(crate) struct Admin {
     pub(crate) procedures: Arc<dyn Procedures>,
     /// The text of the last diagnosis, while the node refuses requests until an operator acts. Clients' errors quote
     /// it.
-    pub(crate) outage: Mutex<Option<String>>,
+    pub(crate) outage_text: Mutex<Option<String>>,
 }
 
 /// The result of an asynchronous method of `Procedures`.

@@ -203,7 +203,7 @@ pub(crate) async fn switch(
     let order = SwitchOrder { to, without: left_out, voters, dry_run: options.dry_run };
     // The warning that a minority may split the cluster. Get it before the switch, which retires the members that it
     // leaves out.
-    let caution = admin.members.split_caution().filter(|_| to == Mode::Strong);
+    let split_warning = admin.members.split_warning().filter(|_| to == Mode::Strong);
     let mut report = admin.procedures.switch(&order).await;
     match (report.outcome, options.voters) {
         ("done" | "already", Some(voters)) => {
@@ -234,7 +234,7 @@ pub(crate) async fn switch(
         report.text += &format!(". But {warning}");
     }
     if matches!(report.outcome, "done" | "possible") {
-        report.text = with_caution(report.text, caution);
+        report.text = with_caution(report.text, split_warning);
     }
     Ok(report)
 }
@@ -286,7 +286,7 @@ impl SwitchReport {
 
     /// Phrases the outcome of a switch to mode `to`, with advice.
     pub(crate) fn of(members: &Members, to: Mode, outcome: Switched) -> Self {
-        let (caution, members) = (members.split_caution(), members.list());
+        let (split_warning, members) = (members.split_warning(), members.list());
         let nodes = nodes_concerned(&members, &outcome);
         let node_names = nodes.join(", ");
         let mut report = Self {
@@ -317,7 +317,7 @@ impl SwitchReport {
                 )
             }
             Switched::Unreachable { .. } => {
-                let effect = match caution {
+                let consequence = match split_warning {
                     Some(caution) => format!(" if they are lost for good. {caution}"),
                     None => ": writes that only they hold merge when they return, and lose any \
                              conflict with a strong write"
@@ -325,7 +325,7 @@ impl SwitchReport {
                 };
                 let text = format!(
                     "cannot reach {node_names}; nothing was changed. Start them, or leave them out with \
-                     --without NODE{effect}"
+                     --without NODE{consequence}"
                 );
                 ("unreachable", text)
             }

@@ -48,7 +48,7 @@ pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
     use crate::protocol::diagnosis::Service;
     use crate::protocol::lifecycle::startup::Unready;
     let home = &admin.replicas.home;
-    let startup_wait = home.lock().shard().unready(home.host.now());
+    let startup_wait = home.lock().shard().unready_reason(home.host.now());
     let is_seeking_peers = matches!(startup_wait, Some(Unready::Alone | Unready::Linking));
     let is_catching_up =
         |replica: &Arc<Replica>| replica.lock().shard().startup_view().is_catching_up;
@@ -61,7 +61,7 @@ pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
 
 /// Returns why the node is not ready. It is ready when nothing waits for an operator, its start-up has ended, and each
 /// replica that it serves from can answer.
-pub(crate) async fn unready(admin: &Admin) -> Option<String> {
+pub(crate) async fn unready_reason(admin: &Admin) -> Option<String> {
     if let Some(why) = operator_problem(&admin.replicas.home) {
         return Some(why);
     }
@@ -85,8 +85,8 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
 /// launches the next node only once this one is ready. If this one were unready until then, neither would ever proceed.
 pub(super) fn check_unpartitioned_startup(admin: &Admin) -> Readiness {
     let home = &admin.replicas.home;
-    let starting = || Some(home.lock().shard().unready(home.host.now())?.to_string());
-    match status::of(admin).unready().or_else(starting) {
+    let startup_reason = || Some(home.lock().shard().unready_reason(home.host.now())?.to_string());
+    match status::of(admin).unready().or_else(startup_reason) {
         Some(why) => Readiness::Unready(why),
         None if admin.procedures.waits_to_begin().is_some() => Readiness::Ready,
         None => Readiness::Undecided,
@@ -122,17 +122,17 @@ impl Status {
 }
 
 impl Partitioned {
-    /// Runs stage 2 for a node with `--shards`. The checks of `pending_startup_step` are not repeated once the node has
+    /// Runs stage 2 for a node with `--shards`. The checks of `unfinished_startup` are not repeated once the node has
     /// passed them with a quorum.
     pub(super) async fn readiness(&self) -> Readiness {
         let overview = self.partition.overview();
-        if let Some(why) = self.replicas.home.refuses_growth() {
+        if let Some(why) = self.replicas.home.growth_refusal() {
             return Readiness::Unready(format!("refuses writes: {why}"));
         }
         let readiness =
-            readiness::node(&overview, self.replicas.home.lock().shard(), self.host.now());
+            readiness::of_node(&overview, self.replicas.home.lock().shard(), self.host.now());
         if readiness == Readiness::Undecided && !self.has_been_ready.load(Ordering::Relaxed) {
-            if let Some(why) = self.pending_startup_step(&overview).await {
+            if let Some(why) = self.unfinished_startup(&overview).await {
                 return Readiness::Unready(format!("starting: {why}"));
             }
             // If the control shard has no quorum, some start-up checks may have been skipped, so they must run again
@@ -146,20 +146,20 @@ impl Partitioned {
     /// 1. that this node's serving replicas have finished their own start-up;
     /// 2. that the node waits neither for its vote in the control shard nor for a change of the placement table;
     /// 3. that no replica in the cluster still waits to become a voter. This needs a report from every node.
-    async fn pending_startup_step(&self, overview: &Overview) -> Option<String> {
-        let starting = |replica: &Arc<Replica>| {
-            readiness::replica_starting(overview, replica.lock().shard(), self.host.now())
+    async fn unfinished_startup(&self, overview: &Overview) -> Option<String> {
+        let startup_reason = |replica: &Arc<Replica>| {
+            readiness::replica_startup_wait(overview, replica.lock().shard(), self.host.now())
         };
-        let why = self.partition.serving().iter().find_map(starting);
+        let why = self.partition.serving().iter().find_map(startup_reason);
         if why.is_some() || !readiness::expects_quorum(overview) {
             return why;
         }
-        let why = readiness::cluster_starting(overview, self.replicas.home.lock().shard());
+        let why = readiness::cluster_startup_wait(overview, self.replicas.home.lock().shard());
         if why.is_some() {
             return why;
         }
         let reports = report::collect(&self.partition, overview).await;
-        readiness::voters_starting(overview, &reports)
+        readiness::voters_startup_wait(overview, &reports)
     }
 }
 
@@ -171,8 +171,8 @@ async fn why_not_serving(replica: Arc<Replica>) -> Option<String> {
         Readiness::Unready(why) => why,
         Readiness::Undecided => try_quorum_read(&replica).await?,
     };
-    // `is_placed`: the replica is a data shard of a partitioned cluster, so say which shard it is.
-    Some(if replica.is_placed { format!("shard {}: {why}", replica.id.0) } else { why })
+    // `is_data_shard`: the replica is a data shard of a partitioned cluster, so say which shard it is.
+    Some(if replica.is_data_shard { format!("shard {}: {why}", replica.id.0) } else { why })
 }
 
 /// Tries a linearizable read at this replica, and returns why it failed.
@@ -182,7 +182,7 @@ async fn try_quorum_read(replica: &Replica) -> Option<String> {
         .await
     {
         Ok(outcome) => outcome.answer.err().map(|why| why.to_string()),
-        Err(_) => Some(match replica.state().wait() {
+        Err(_) => Some(match replica.state().read_wait_reason() {
             Some(wait) => format!("this node waits for {wait}"),
             None => "a majority of the voters does not answer: see `quorumor status`".to_owned(),
         }),
@@ -190,11 +190,11 @@ async fn try_quorum_read(replica: &Replica) -> Option<String> {
 }
 
 /// Waits until some replica halts because it cannot read its log. Returns the reason.
-pub(crate) async fn halted(replicas: &Replicas) -> String {
+pub(crate) async fn wait_for_halt(replicas: &Replicas) -> String {
     loop {
         let is_halted = |it: &Arc<Replica>| it.state().service == ServiceState::Halted;
         if let Some(halted) = replicas.all().into_iter().find(is_halted) {
-            return halted.lock().shard().halted().unwrap_or_default().to_owned();
+            return halted.lock().shard().halt_reason().unwrap_or_default().to_owned();
         }
         tick(HALT_POLL_INTERVAL).await;
     }
@@ -214,15 +214,15 @@ fn operator_problem(home: &Replica) -> Option<String> {
     if stalled_for().is_some() {
         return Some("cannot reach its peers while its network thread is stalled".to_owned());
     }
-    let refused = home.host.net().stats().refused;
+    let refused_links = home.host.net().stats().refused;
     let has_refused_link = [RefusedReason::Version, RefusedReason::WrongSecret]
         .iter()
-        .any(|it| refused.contains_key(it));
+        .any(|it| refused_links.contains_key(it));
     let guard = home.lock();
     let shard = guard.shard();
     let is_empty_and_alone =
         shard.store().keys_live() == 0 && shard.members().all(|(node, _)| node == home.host.id);
-    if let Some(reason) = shard.halted() {
+    if let Some(reason) = shard.halt_reason() {
         Some(reason.to_owned())
     } else if is_empty_and_alone && has_refused_link {
         Some("is empty, and a peer has another version or secret: see the log".to_owned())
@@ -233,7 +233,8 @@ fn operator_problem(home: &Replica) -> Option<String> {
     } else {
         // The flag is `--consistency`. If it asks for strong mode and absent members keep that switch from starting,
         // the node makes clients wait until the operator acts.
-        let what = shard.flag_waits_for().filter(|_| shard.is_flag_blocked())?;
-        Some(format!("waits for {what}"))
+        let awaited_condition =
+            shard.describe_flag_blocker().filter(|_| shard.is_flag_blocked())?;
+        Some(format!("waits for {awaited_condition}"))
     }
 }

@@ -35,7 +35,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RecoverOptions {
     /// The mode to continue in; `None`: the current one.
-    pub(crate) to: Option<Mode>,
+    pub(crate) target_mode: Option<Mode>,
     pub(crate) dry_run: bool,
     /// Whether shards without a complete replica may continue without their keys.
     pub(crate) accepts_loss: bool,
@@ -94,14 +94,16 @@ pub(super) async fn recover_single_shard(
     replicas: &Replicas,
     options: RecoverOptions,
 ) -> Result<RecoveryReport, RecoverError> {
-    let plan = || replicas.home.lock().shard().plan_recovery(options.to);
+    let plan = || replicas.home.lock().shard().plan_recovery(options.target_mode);
     // Ignore the result: if the recovery is still refused, the next step returns that error.
     wait_until(DETECTION_TIME, || plan().is_ok()).await;
     let plan = if options.dry_run {
         plan()?
     } else {
         begin_and_await(&replicas.home, |shard, now, out| {
-            shard.plan_recovery(options.to).inspect(|plan| shard.begin_recovery(now, plan, out))
+            shard
+                .plan_recovery(options.target_mode)
+                .inspect(|plan| shard.begin_recovery(now, plan, out))
         })
         .await?
     };
@@ -111,10 +113,10 @@ pub(super) async fn recover_single_shard(
 /// Recovers a replica even if its shard has a majority, as a step of a partitioned cluster's recovery.
 pub(super) async fn force_recovery(
     replica: &Replica,
-    to: Mode,
+    target_mode: Mode,
 ) -> Result<RecoveryPlan, RecoverError> {
     let begin = |shard: &mut Shard, now, output: &mut Output| {
-        let plan = shard.plan_forced_recovery(to)?;
+        let plan = shard.plan_forced_recovery(target_mode)?;
         shard.begin_recovery(now, &plan, output);
         Ok(plan)
     };
@@ -127,17 +129,20 @@ async fn begin_and_await(
     replica: &Replica,
     begin: impl FnOnce(&mut Shard, Time, &mut Output) -> Result<RecoveryPlan, RecoveryRefused>,
 ) -> Result<RecoveryPlan, RecoverError> {
-    if let Some(reason) = replica.refuses_writes() {
+    if let Some(reason) = replica.write_refusal() {
         return Err(RecoverError::Unwritable(reason));
     }
     let mut plan = replica.lock().change(begin)?;
     if !wait_until(MERGE_TIME, || !replica.lock().shard().is_recovering()).await {
         return Err(RecoverError::Unfinished);
     }
-    replica.synced().await.map_err(|stopped| RecoverError::Unwritable(stopped.to_string()))?;
+    replica
+        .sync_and_wait()
+        .await
+        .map_err(|stopped| RecoverError::Unwritable(stopped.to_string()))?;
     // A survivor that went down during the merge is reported as lost.
-    let up = replica.reached();
-    plan.lost.extend(plan.survivors.extract_if(.., |node| !up.contains(node)));
+    let up = replica.reachable_nodes();
+    plan.left_behind.extend(plan.survivors.extract_if(.., |node| !up.contains(node)));
     Ok(plan)
 }
 
@@ -155,7 +160,7 @@ pub(super) fn build_report(
     let names = |nodes: &[NodeId]| -> Vec<_> {
         nodes.iter().map(|node| display_name(guard.shard(), *node)).collect()
     };
-    let (survivors, lost) = (names(&plan.survivors), names(&plan.lost));
+    let (survivors, lost) = (names(&plan.survivors), names(&plan.left_behind));
     let (generation, mode) = (plan.generation, plan.mode);
     let (outcome, verb, next_step) = if dry_run {
         (

@@ -134,7 +134,7 @@ pub struct StorageStatus {
 
 impl StorageStatus {
     fn of(durable: &Durable) -> Self {
-        let Durable { journal, recovered, .. } = durable;
+        let Durable { journal, recovery_stats: recovered, .. } = durable;
         let counts = journal.counts();
         Self {
             directory: journal.directory().path().display().to_string(),
@@ -299,8 +299,8 @@ impl Security {
 pub(crate) fn of(admin: &Admin) -> Status {
     let mut status = status_without_data(admin);
     let (mut digest, mut fingerprint) = (DigestHash::default(), Fingerprint::default());
-    // `count` calls the closure for each data replica, and returns the sum of the shards' counters.
-    let counters = admin.replicas.count(|shard| {
+    // `visit_and_sum_counters` calls the closure for each data replica, and returns the sum of the shards' counters.
+    let counters = admin.replicas.visit_and_sum_counters(|shard| {
         let (shard_digest, shard_fingerprint) = shard.summary();
         (digest, fingerprint) = (digest.plus(shard_digest), fingerprint.plus(shard_fingerprint));
         add_data(&mut status, shard, admin.host.now(), wall());
@@ -321,7 +321,7 @@ fn status_without_data(admin: &Admin) -> Status {
         .partition(|member| matches!(member.state, MemberState::Left | MemberState::Retired));
     let liveness = member_liveness(liveness, active, &gone, uptime_seconds);
     let (storage, writes_refused) =
-        (home.durable.as_deref().map(StorageStatus::of), home.refuses_growth());
+        (home.durable.as_deref().map(StorageStatus::of), home.growth_refusal());
     let (refused, detector) = (host.net().stats().refused.values().sum(), host.detector.counters());
     let (discovery, guard) = (host.net().discovery(), home.lock());
     let shard = guard.shard();
@@ -385,9 +385,11 @@ fn linked_peers(admin: &Admin, liveness: &[(NodeId, Liveness)]) -> Vec<PeerStatu
     let mut peers = host.net().peers();
     peers.retain(|peer| !home.lock().shard().is_foreign(peer.id));
     let peers = peers.into_iter().map(|peer| {
-        let known = liveness.iter().find(|(node, _)| *node == peer.id);
-        let (state, state_seconds) =
-            known.map_or((PeerState::Up, 0.0), |(_, known)| (known.state, known.state_seconds));
+        let detected = liveness.iter().find(|(node, _)| *node == peer.id);
+        let (state, state_seconds) = detected
+            .map_or((PeerState::Up, 0.0), |(_, liveness_entry)| {
+                (liveness_entry.state, liveness_entry.state_seconds)
+            });
         PeerStatus {
             node: peer.id.to_string(),
             name: peer.name,
@@ -420,7 +422,7 @@ fn member_liveness(
         detected.into_iter().map(|(_, liveness)| liveness).filter(is_active).collect();
     for member in active.into_iter().filter(|member| member.state == MemberState::Down) {
         // The detector knows only the members that have had a link since this node started.
-        if liveness.iter().all(|known| known.node != member.node) {
+        if liveness.iter().all(|listed| listed.node != member.node) {
             let (state, state_seconds) = (PeerState::Down, uptime_seconds);
             let MemberStatus { node, name, .. } = member;
             liveness.push(Liveness { node, name, state, state_seconds });
@@ -429,30 +431,30 @@ fn member_liveness(
     liveness
 }
 
-/// Adds one data replica's figures to `sum`.
-fn add_data(sum: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
+/// Adds one data replica's figures to `total`.
+fn add_data(total: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
     let store = shard.store();
-    sum.memory_bytes += shard.memory_bytes();
-    sum.keys += store.keys_shown(wall);
-    sum.keys_with_deadline += store.keys_ending(wall);
-    sum.cells += store.cells();
-    sum.cell_bytes += store.bytes();
-    sum.lamport = sum.lamport.max(shard.lamport().0);
-    sum.origins += shard.vector().len();
-    sum.filling |= shard.is_filling();
-    if sum.fill.is_none() {
-        sum.fill = shard.progress().map(|progress| SyncStatus::of(shard, &progress, now));
+    total.memory_bytes += shard.memory_bytes();
+    total.keys += store.keys_shown(wall);
+    total.keys_with_deadline += store.keys_ending(wall);
+    total.cells += store.cells();
+    total.cell_bytes += store.bytes();
+    total.lamport = total.lamport.max(shard.lamport().0);
+    total.origins += shard.vector().len();
+    total.filling |= shard.is_filling();
+    if total.fill.is_none() {
+        total.fill = shard.progress().map(|progress| SyncStatus::of(shard, &progress, now));
     }
     let collection = Collection::of(shard, now);
-    sum.collection.tombstones += collection.tombstones;
+    total.collection.tombstones += collection.tombstones;
     for blocker in collection.blocked_by {
-        if sum.collection.blocked_by.iter().all(|known| known.node != blocker.node) {
-            sum.collection.blocked_by.push(blocker);
+        if total.collection.blocked_by.iter().all(|listed| listed.node != blocker.node) {
+            total.collection.blocked_by.push(blocker);
         }
     }
     for node in shard.peers() {
         let id = node.to_string();
-        let Some(peer) = sum.peers.iter_mut().find(|peer| peer.node == id) else { continue };
+        let Some(peer) = total.peers.iter_mut().find(|peer| peer.node == id) else { continue };
         peer.filling |= shard.fills_itself(node);
         if let Some((writes, digest_at)) = shard.lag(node) {
             *peer.behind_writes.get_or_insert(0) += writes;

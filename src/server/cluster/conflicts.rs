@@ -77,20 +77,27 @@ impl ConflictWrite {
             "lpush" | "rpush" if is_same_cell => "lset",
             change => change,
         };
-        Self { version: Version::named(stamp, writer), change, field: name, value, omitted }
+        Self {
+            version: Version::with_writer_name(stamp, writer),
+            change,
+            field: name,
+            value,
+            omitted,
+        }
     }
 }
 
 /// The records collected so far, by key and losing dot, each with its member's name and its age.
-type Found = BTreeMap<(Key, Dot), (Record, String, Duration)>;
+type CollectedRecords = BTreeMap<(Key, Dot), (Record, String, Duration)>;
 
 impl Cluster {
     /// Returns the conflicts that the members have recorded. `query.records_max` also limits the list.
     pub(crate) async fn conflicts(&self, query: &RecordsQuery) -> Conflicts {
-        let (found, peers) = (Mutex::<Found>::default(), self.peers());
-        let results =
-            join_all(peers.iter().map(|peer| self.collect_records(peer, query.clone(), &found)))
-                .await;
+        let (collected, peers) = (Mutex::<CollectedRecords>::default(), self.peers());
+        let results = join_all(
+            peers.iter().map(|peer| self.collect_records(peer, query.clone(), &collected)),
+        )
+        .await;
         let mut conflicts = Conflicts::default();
         for (peer, result) in peers.into_iter().zip(results) {
             match result {
@@ -98,10 +105,10 @@ impl Cluster {
                 Err(error) => conflicts.unanswered.push((peer.name, error)),
             }
         }
-        let mut found = Vec::from_iter(std::mem::take(&mut *found.lock()).into_values());
-        found.sort_by_key(|(record, _, age)| (*age, std::cmp::Reverse(record.number)));
+        let mut records = Vec::from_iter(std::mem::take(&mut *collected.lock()).into_values());
+        records.sort_by_key(|(record, _, age)| (*age, std::cmp::Reverse(record.number)));
         for (Record { key, winner, loser, .. }, seen_at, age) in
-            found.into_iter().take(query.records_max)
+            records.into_iter().take(query.records_max)
         {
             let is_same_cell = winner.field == loser.field;
             let (database, key) = Database::split(&key);
@@ -121,12 +128,12 @@ impl Cluster {
         join_all(self.peers().into_iter().map(clear)).await.into_iter().flatten().collect()
     }
 
-    /// Adds a member's records to `found`, and returns how many it has dropped.
+    /// Adds a member's records to `collected`, and returns how many it has dropped.
     async fn collect_records(
         &self,
         peer: &Peer,
         mut query: RecordsQuery,
-        found: &Mutex<Found>,
+        collected: &Mutex<CollectedRecords>,
     ) -> Result<u64, PeerError> {
         loop {
             let CommandOutput::Records(page) =
@@ -138,7 +145,7 @@ impl Cluster {
             query.before = page.records.last().map(|it| it.number);
             for record in page.records {
                 let age = Duration::from_millis(page.now.0.saturating_sub(record.at.0));
-                match found.lock().entry((record.key.clone(), record.loser.dot())) {
+                match collected.lock().entry((record.key.clone(), record.loser.dot())) {
                     Entry::Vacant(entry) => _ = entry.insert((record, peer.name.clone(), age)),
                     Entry::Occupied(mut entry) if rank(&record) > rank(&entry.get().0) => {
                         entry.insert((record, peer.name.clone(), age));
@@ -158,7 +165,7 @@ impl Cluster {
         peer: &Peer,
         command: Command,
     ) -> Result<CommandOutput, PeerError> {
-        match self.observer().and_then(|node| node.net().level(peer.id)) {
+        match self.observer().and_then(|node| node.net().link_level(peer.id)) {
             Some(level) if level < LEVEL_26 => Err(PeerError::Invalid(
                 "it runs an older release, which keeps no records: upgrade it".to_owned(),
             )),

@@ -59,8 +59,8 @@ impl Cluster {
         let mut latest: Option<Vec<KeyCopy>> = None;
         while is_strong && differs(latest.as_ref().unwrap_or(&first)) && Instant::now() < deadline {
             Timer::after(POLL_INTERVAL).await;
-            let left = deadline.saturating_duration_since(Instant::now());
-            if let Ok(results) = timeout(left, Box::pin(self.inspect_peers(key, None))).await {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            if let Ok(results) = timeout(time_left, Box::pin(self.inspect_peers(key, None))).await {
                 latest = Some(mark_trailing(&first, compare_all(results)));
             }
         }
@@ -68,11 +68,10 @@ impl Cluster {
     }
 
     /// Pairs a stamp of `key` with its writer's name, if a node in this process serves the key's shard.
-    pub(crate) fn version(&self, key: &[u8], stamp: Stamp) -> Option<Version> {
-        let replica = self
-            .nodes()
-            .iter()
-            .find_map(|node| node.router().serving_replica(node.host().shards().shard_of(key)))?;
+    pub(crate) fn stamp_with_writer(&self, key: &[u8], stamp: Stamp) -> Option<Version> {
+        let replica = self.nodes().iter().find_map(|node| {
+            node.router().serving_replica(node.host().effective_layout().shard_of(key))
+        })?;
         let version = Version::of(replica.lock().shard(), stamp);
         Some(version)
     }
@@ -81,8 +80,9 @@ impl Cluster {
 /// Compares each copy with the newest one, and groups the copies that do not differ. A group's id is the index of its
 /// first copy.
 fn compare_all(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCopy> {
-    let found: Vec<_> = results.iter().map(|(_, result)| result.as_ref().ok()).collect();
-    let answers = || found.iter().enumerate().filter_map(|(index, copy)| Some((index, (*copy)?)));
+    let inspections: Vec<_> = results.iter().map(|(_, result)| result.as_ref().ok()).collect();
+    let answers =
+        || inspections.iter().enumerate().filter_map(|(index, copy)| Some((index, (*copy)?)));
     // `max_by_key` returns the last of equals, so reverse the list to get the first.
     let newest = answers().rev().max_by_key(|(_, copy)| highest_stamp(copy));
     let classify = |(index, copy): (usize, &Option<&Inspection>)| {
@@ -93,7 +93,7 @@ fn compare_all(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCo
         let likeness = if index == newest_index { Likeness::Same } else { compare(copy, newest) };
         (first_alike.map(|(index, _)| index), likeness)
     };
-    let classes: Vec<_> = found.iter().enumerate().map(classify).collect();
+    let classes: Vec<_> = inspections.iter().enumerate().map(classify).collect();
     let copy = |((peer, result), (group, likeness))| KeyCopy { peer, result, group, likeness };
     results.into_iter().zip(classes).map(copy).collect()
 }

@@ -66,21 +66,21 @@ impl Cluster {
         let fetch = async |peer: NodeId| {
             let local = self.local_node(peer).ok();
             // Timelines exist from wire level 22.
-            if local.is_none() && self.observer()?.net().level(peer)? < LEVEL_22 {
+            if local.is_none() && self.observer()?.net().link_level(peer)? < LEVEL_22 {
                 return None;
             }
             let round_trip =
                 links.iter().find(|it| it.id == peer).map_or(Duration::ZERO, |it| it.round_trip);
             let command = Command::Timeline { cursor: cursors.get(&peer).copied(), notes_max };
             let (cluster, sent_at) = (self.clone(), Instant::now());
-            let call = task::spawn(async move { cluster.call_at(peer, shard, command).await });
+            let call = task::spawn(async move { cluster.call_replica(peer, shard, command).await });
             let Ok(Ok(CommandOutput::Timeline(timeline))) =
                 timeout(TIMELINE_WAIT + 2 * round_trip, call).await
             else {
                 return None;
             };
-            // `epoch` is the zero of the node's clock.
-            let exact_instant = local.map(|node| node.host().epoch + timeline.now);
+            // `clock_zero` is the zero of the node's clock.
+            let exact_instant = local.map(|node| node.host().clock_zero + timeline.now);
             Some((peer, exact_instant.unwrap_or_else(|| sent_at + sent_at.elapsed() / 2), timeline))
         };
         join_all(peers.iter().map(|peer| fetch(peer.id))).await.into_iter().flatten().collect()

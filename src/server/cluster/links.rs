@@ -45,11 +45,11 @@ impl Link {
     pub(crate) fn combine(ends: impl Iterator<Item = (NodeId, NodeId, LinkFault)>) -> Vec<Self> {
         let mut links = BTreeMap::<_, LinkFault>::new();
         for (end, other_end, fault) in ends {
-            let sum = links.entry((end.min(other_end), end.max(other_end))).or_default();
-            sum.cut |= fault.cut;
-            sum.latency += fault.latency;
+            let combined = links.entry((end.min(other_end), end.max(other_end))).or_default();
+            combined.cut |= fault.cut;
+            combined.latency += fault.latency;
             // The two ends drop packets independently: p + q - pq.
-            sum.loss += fault.loss - sum.loss * fault.loss;
+            combined.loss += fault.loss - combined.loss * fault.loss;
         }
         links.into_iter().map(|((a, b), fault)| Self { a, b, fault }).collect()
     }
@@ -77,7 +77,7 @@ impl Cluster {
     /// # Errors
     /// When the fault is out of range, or neither end is reachable and allows faults.
     pub async fn set_link(&self, a: NodeId, b: NodeId, fault: LinkFault) -> Result<(), PeerError> {
-        self.check_faults()?;
+        self.check_faults_allowed()?;
         if a == b {
             return Err(PeerError::Invalid("a link needs two different peers".to_owned()));
         }
@@ -128,22 +128,22 @@ impl Cluster {
     /// # Errors
     /// When this handle may not set faults.
     pub async fn heal(&self) -> Result<Vec<Peer>, PeerError> {
-        self.check_faults()?;
+        self.check_faults_allowed()?;
         // Retry only after a fault was removed, because only then can a missed member become reachable.
         let mut deadline = Instant::now();
         loop {
-            let mut missed = Vec::new();
+            let mut unreached = Vec::new();
             for (peer, result) in self.call_all(Command::Heal).await {
                 match result {
                     Ok(CommandOutput::Faults(removed)) if !removed.is_empty() => {
                         deadline = Instant::now() + RELINK_TIME;
                     }
                     Ok(_) => {}
-                    Err(_) => missed.push(peer),
+                    Err(_) => unreached.push(peer),
                 }
             }
-            if missed.is_empty() || Instant::now() >= deadline {
-                return Ok(missed);
+            if unreached.is_empty() || Instant::now() >= deadline {
+                return Ok(unreached);
             }
             task::sleep(RELINK_POLL_INTERVAL).await;
         }
@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     /// Fails unless this handle may set faults.
-    pub(crate) fn check_faults(&self) -> Result<(), PeerError> {
+    pub(crate) fn check_faults_allowed(&self) -> Result<(), PeerError> {
         if self.allows_faults() {
             Ok(())
         } else {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use event_listener::{Event as Signal, EventListener};
 
-use super::{Cluster, Members};
+use super::{Cluster, ClusterInner};
 use crate::net::{Emulation, NodeIdentity, Secret};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
@@ -102,7 +102,11 @@ impl Cluster {
             }
             nodes.push(node);
         }
-        Ok(Self(Arc::new(Members { nodes, is_local: true, stopped_or_started: Signal::new() })))
+        Ok(Self(Arc::new(ClusterInner {
+            nodes,
+            is_local: true,
+            stopped_or_started: Signal::new(),
+        })))
     }
 
     /// Stops a local peer without notice to the others. It keeps its data.
@@ -122,7 +126,7 @@ impl Cluster {
     }
 
     /// Completes when a peer is next stopped or started.
-    pub(crate) fn toggled(&self) -> EventListener {
+    pub(crate) fn next_stop_or_start(&self) -> EventListener {
         self.0.stopped_or_started.listen()
     }
 

@@ -34,8 +34,10 @@ const DISCOVERY_TIME: Duration = Duration::from_secs(3);
 const DISCOVERY_STARTUP_WAIT: Duration = Duration::from_secs(2);
 
 /// How this build runs Lua scripts. Members compare it, to detect that their results might differ.
-static DIALECT: LazyLock<Dialect> =
-    LazyLock::new(|| Dialect { platform: system::platform(), fingerprint: script::fingerprint() });
+static DIALECT: LazyLock<Dialect> = LazyLock::new(|| Dialect {
+    platform: system::platform(),
+    fingerprint: script::self_test_hash(),
+});
 
 /// Describes where and with which flags the node runs, for `Shard::launch`.
 pub(crate) fn launch(
@@ -50,22 +52,22 @@ pub(crate) fn launch(
             interfaces().into_iter().flatten().flat_map(|interface| interface.addresses);
         address.set_ip(addresses.next().unwrap_or(address.ip()));
     }
-    let directory = config.storage.as_ref().map(|storage| {
+    let directory_hash = config.storage.as_ref().map(|storage| {
         let path = storage.directory.canonicalize().unwrap_or_else(|_| storage.directory.clone());
         XxHash3_64::oneshot(path.as_os_str().as_encoded_bytes())
     });
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     Ok(Launch {
         entropy: entropy()?,
-        site: Site { address, directory },
-        started: Some(WallTime(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))),
+        site: Site { address, directory: directory_hash },
+        started_at: Some(WallTime(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))),
         // In a partitioned cluster, this launches the control shard. That shard is always strong, so it gets no
         // `--consistency` flag. It waits for as many members as a data shard has replicas, so that it begins as soon as
         // the data shards can.
-        flag: options.consistency.filter(|_| layout.is_none()),
-        initial_voters: layout.map(Layout::replicas).or(options.initial_voters),
-        is_placed: false,
-        folds: Some(FOLD_INTERVAL),
+        consistency_flag: options.consistency.filter(|_| layout.is_none()),
+        initial_voter_count: layout.map(Layout::replicas).or(options.initial_voters),
+        is_data_shard: false,
+        fold_interval: Some(FOLD_INTERVAL),
         backlog_size: options.backlog_size,
         dialect: Some(&DIALECT),
     })
@@ -98,42 +100,42 @@ pub(crate) fn shard_config(
         Some(seed) => seed ^ (id.0 as u64),
         None => random()?,
     };
-    let mut shard = Config::new(id, origin, seed);
-    shard.incarnation = incarnation;
-    shard.name.clone_from(&config.name);
-    shard.strategy = config.strategy;
-    shard.eager = config.eager;
-    shard.interval = config.interval;
-    shard.fanout = config.fanout;
-    shard.relay_window = config.relay_window;
-    shard.trace = config.trace;
-    shard.starts_strong = config.consistency == Mode::Strong;
+    let mut shard_config = Config::new(id, origin, seed);
+    shard_config.incarnation = incarnation;
+    shard_config.name.clone_from(&config.name);
+    shard_config.strategy = config.strategy;
+    shard_config.eager = config.eager;
+    shard_config.interval = config.interval;
+    shard_config.fanout = config.fanout;
+    shard_config.relay_window = config.relay_window;
+    shard_config.trace = config.trace;
+    shard_config.starts_strong = config.consistency == Mode::Strong;
     let has_peers = config.expects_peers || !config.peers.is_empty();
     // How long a node that starts in strong mode looks for peers before it begins alone; `None` is forever.
-    shard.alone_after = match (has_peers, config.discovery) {
+    shard_config.alone_after = match (has_peers, config.discovery) {
         (true, _) => None,
         (false, true) => Some(DISCOVERY_TIME),
         (false, false) => Some(Duration::ZERO),
     };
     // The start-up wait: how long the node delays requests after its start, in case a peer reports that the cluster is
     // in strong mode.
-    shard.hesitates = if config.discovery {
+    shard_config.hesitates = if config.discovery {
         Some(DISCOVERY_STARTUP_WAIT)
     } else {
         has_peers.then_some(HESITATION)
     };
-    shard.voters = config.voters;
-    shard.value_bytes_max = config.value_bytes_max;
+    shard_config.voters = config.voters;
+    shard_config.value_bytes_max = config.value_bytes_max;
     let is_control = layout_and_shard.is_some_and(|(_, id)| id == CONTROL);
-    shard.memory_bytes_max = config.memory_bytes_max.filter(|_| !is_control);
-    shard.hash_seed = random()?;
+    shard_config.memory_bytes_max = config.memory_bytes_max.filter(|_| !is_control);
+    shard_config.hash_seed = random()?;
     if let Some(storage) = &config.storage {
-        shard.durability = storage.durability;
+        shard_config.durability = storage.durability;
     }
     if let Some((layout, id)) = layout_and_shard {
-        configure(&mut shard, layout, id);
+        configure(&mut shard_config, layout, id);
     }
-    Ok(shard)
+    Ok(shard_config)
 }
 
 /// Returns the configuration of the node's links, which speak wire levels up to `level_max`.
@@ -153,16 +155,16 @@ pub(crate) fn net_config(config: &NodeConfig, level_max: u8) -> NetConfig {
 
 /// Returns the wire levels that a node with these options supports.
 pub(crate) fn supported_levels(options: &StartOptions) -> Result<Levels, NetError> {
-    let build =
+    let build_levels =
         options.simulated_wire_levels.map_or(Levels::BUILD, |(min, max)| Levels { min, max });
-    let max = options.wire_level.map_or(build.max, |pinned| pinned.min(build.max));
-    if max < build.min {
+    let max = options.wire_level.map_or(build_levels.max, |pinned| pinned.min(build_levels.max));
+    if max < build_levels.min {
         return Err(unusable_level(
             max,
             "this release no longer speaks it; start without --wire-level",
         ));
     }
-    Ok(Levels { max, ..build })
+    Ok(Levels { max, ..build_levels })
 }
 
 /// Sets a shard's supported wire levels. Fails if its stored state already uses a higher one.

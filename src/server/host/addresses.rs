@@ -50,19 +50,19 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Sends the members' addresses to the newly linked peer `new`. If this node is one of the `ANNOUNCERS`, it also
+    /// Sends the members' addresses to the newly linked peer `new_peer`. If this node is one of the `ANNOUNCERS`, it also
     /// sends that peer's addresses to the members.
-    pub(crate) fn introduce(&self, node: &Arc<Host>, net: &Net, new: NodeId) {
-        let peers = net.addresses();
+    pub(crate) fn introduce(&self, host: &Arc<Host>, net: &Net, new_peer: NodeId) {
+        let peers = net.peer_addresses();
         let is_ipv6 = peers
-            .get(&new)
+            .get(&new_peer)
             .is_some_and(|it| it.ip().to_canonical().is_ipv6() && !it.ip().is_loopback());
         if is_ipv6 && !self.has_interface_task.swap(true, Ordering::Relaxed) {
-            task::spawn(keep_advertising_interfaces(Arc::downgrade(node)));
+            task::spawn(keep_advertising_interfaces(Arc::downgrade(host)));
         }
         let mut members = Vec::new();
         self.advertised.lock().retain(|id, addresses| {
-            let is_current = *id == node.id || peers.contains_key(id);
+            let is_current = *id == host.id || peers.contains_key(id);
             if is_current {
                 members.extend(members_at(*id, addresses));
             }
@@ -70,42 +70,43 @@ impl Addresses {
         });
         members
             .extend(peers.iter().map(|(node, address)| Member { node: *node, address: *address }));
-        let (newcomer, others) = members.into_iter().partition(|member| member.node == new);
-        let members_with_lower_ids = peers.range(..node.id).filter(|(id, _)| **id != new).count();
+        let (newcomer, others) = members.into_iter().partition(|member| member.node == new_peer);
+        let members_with_lower_ids =
+            peers.range(..host.id).filter(|(id, _)| **id != new_peer).count();
         if members_with_lower_ids < ANNOUNCERS {
-            send_members(node, peers_except(net, new), newcomer);
+            send_members(host, peers_except(net, new_peer), newcomer);
         }
-        send_members(node, vec![new], others);
+        send_members(host, vec![new_peer], others);
     }
 
     /// Dials the unlinked members that `sender` reports, and passes on the addresses that `sender` advertises.
-    pub(crate) fn receive(&self, node: &Arc<Host>, net: &Net, sender: NodeId, members: &[Member]) {
+    pub(crate) fn receive(&self, host: &Arc<Host>, net: &Net, sender: NodeId, members: &[Member]) {
         let linked = peers_except(net, sender);
         // The sender's own address is kept as a hint too, for redialling after a lost link.
-        let wanted = members.iter().filter(|it| it.node != node.id && !linked.contains(&it.node));
-        let hints: Vec<_> = wanted.take(MEMBERS_MAX).map(|it| (it.node, it.address)).collect();
+        let unlinked = members.iter().filter(|it| it.node != host.id && !linked.contains(&it.node));
+        let hints: Vec<_> = unlinked.take(MEMBERS_MAX).map(|it| (it.node, it.address)).collect();
         // An announcement lists the addresses of a single node.
         let is_announcement = members.windows(2).all(|pair| pair[0].node == pair[1].node);
         if is_announcement && linked.len() > ANNOUNCERS && !hints.is_empty() {
-            let node = Arc::downgrade(node);
+            let weak_host = Arc::downgrade(host);
             task::spawn(async move {
                 task::sleep(NEWCOMER_TIME).await;
-                if let Some(net) = node.upgrade().as_ref().and_then(|node| node.net.get()) {
+                if let Some(net) = weak_host.upgrade().as_ref().and_then(|host| host.net.get()) {
                     for (member, address) in hints {
-                        net.hint_at(member, address);
+                        net.hint_node(member, address);
                     }
                 }
             });
         } else {
             for (member, address) in hints {
-                net.hint_at(member, address);
+                net.hint_node(member, address);
             }
         }
         let advertised_by_sender = members.iter().filter(|member| member.node == sender);
         let advertised_by_sender: Vec<_> =
             advertised_by_sender.map(|member| member.address).take(ADVERTISED_MAX).collect();
         if !advertised_by_sender.is_empty() && self.update(sender, &advertised_by_sender) {
-            send_members(node, linked, members_at(sender, &advertised_by_sender));
+            send_members(host, linked, members_at(sender, &advertised_by_sender));
         }
     }
 
@@ -131,17 +132,19 @@ impl Addresses {
     }
 }
 
-/// Advertises the current addresses of the host name `host` (`--advertise`) to all peers, until the node closes.
-pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) {
-    let running_node = || node.upgrade().filter(|node| !node.is_closed());
-    let resolve = || Some(running_node()?.net.get()?.resolve(&host, port));
-    running_node().inspect(|node| node.addresses.has_advertise_flag.store(true, Ordering::Relaxed));
+/// Advertises the current addresses of the host name `host_name` (`--advertise`) to all peers, until the node closes.
+pub(crate) async fn keep_advertising(weak_host: Weak<Host>, host_name: String, port: u16) {
+    let running_host = || weak_host.upgrade().filter(|host| !host.is_closed());
+    let resolve = || Some(running_host()?.net.get()?.resolve(&host_name, port));
+    running_host().inspect(|host| host.addresses.has_advertise_flag.store(true, Ordering::Relaxed));
     let mut was_failing = false;
     while let Some(lookup) = resolve() {
         let resolved = lookup.await;
-        match (&resolved, running_node()) {
-            (Ok(found), Some(node)) => advertise(&node, found.iter().copied()),
-            (Err(error), _) if !was_failing => log::warn!("--advertise {host}: {error}; retrying"),
+        match (&resolved, running_host()) {
+            (Ok(found), Some(host)) => advertise(&host, found.iter().copied()),
+            (Err(error), _) if !was_failing => {
+                log::warn!("--advertise {host_name}: {error}; retrying")
+            }
             _ => {}
         }
         was_failing = resolved.is_err();
@@ -150,16 +153,16 @@ pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) 
 }
 
 /// Advertises the addresses of the interfaces that carry IPv6 links, until the node closes or `--advertise` takes over.
-async fn keep_advertising_interfaces(node: Weak<Host>) {
-    let is_wanted = |node: &Arc<Host>| {
-        !node.is_closed() && !node.addresses.has_advertise_flag.load(Ordering::Relaxed)
+async fn keep_advertising_interfaces(weak_host: Weak<Host>) {
+    let is_wanted = |host: &Arc<Host>| {
+        !host.is_closed() && !host.addresses.has_advertise_flag.load(Ordering::Relaxed)
     };
-    while let Some(node) = node.upgrade().filter(is_wanted) {
-        let found = node.net.get().map(interface_addresses).unwrap_or_default();
+    while let Some(host) = weak_host.upgrade().filter(is_wanted) {
+        let found = host.net.get().map(interface_addresses).unwrap_or_default();
         if !found.is_empty() {
-            advertise(&node, found.into_iter());
+            advertise(&host, found.into_iter());
         }
-        drop(node);
+        drop(host);
         tick(ADVERTISE_INTERVAL).await;
     }
 }
@@ -177,7 +180,7 @@ fn interface_addresses(net: &Net) -> Vec<SocketAddr> {
         let IpAddr::V6(own) = own else { return false };
         own.segments()[..4] == peer.segments()[..4]
     };
-    let carries = |interface: &Interface, link: &SocketAddr| match link {
+    let carries_link = |interface: &Interface, link: &SocketAddr| match link {
         SocketAddr::V6(link) if link.scope_id() != 0 => link.scope_id() == interface.index,
         SocketAddr::V6(link) => {
             interface.addresses.iter().any(|own| in_same_subnet(own, link.ip()))
@@ -185,8 +188,8 @@ fn interface_addresses(net: &Net) -> Vec<SocketAddr> {
         SocketAddr::V4(_) => false,
     };
     let link_interfaces = interfaces().into_iter().flatten();
-    let link_interfaces =
-        link_interfaces.filter(|interface| links.iter().any(|(_, link)| carries(interface, link)));
+    let link_interfaces = link_interfaces
+        .filter(|interface| links.iter().any(|(_, link)| carries_link(interface, link)));
     let routable =
         link_interfaces.flat_map(|interface| interface.addresses).filter(|ip| !is_link_local(*ip));
     let (mut v4, v6): (Vec<_>, Vec<_>) = routable.partition(IpAddr::is_ipv4);
@@ -195,17 +198,17 @@ fn interface_addresses(net: &Net) -> Vec<SocketAddr> {
 }
 
 /// Records `addresses` as this node's advertised ones, and sends them to all peers.
-fn advertise(node: &Host, addresses: impl Iterator<Item = SocketAddr>) {
-    let Some(net) = node.net.get() else { return };
+fn advertise(host: &Host, addresses: impl Iterator<Item = SocketAddr>) {
+    let Some(net) = host.net.get() else { return };
     let addresses: Vec<_> = addresses.take(ADVERTISED_MAX).collect();
-    if node.addresses.update(node.id, &addresses) {
+    if host.addresses.update(host.id, &addresses) {
         log::info!("advertising {addresses:?} to peers");
         let is_loopback = |address: &SocketAddr| address.ip().is_loopback();
         if addresses.iter().all(is_loopback) && !is_loopback(&net.local_address()) {
             log::warn!("other machines cannot dial {addresses:?}: give --advertise a LAN address");
         }
     }
-    send_members(node, peers_except(net, node.id), members_at(node.id, &addresses));
+    send_members(host, peers_except(net, host.id), members_at(host.id, &addresses));
 }
 
 fn members_at(node: NodeId, addresses: &[SocketAddr]) -> Vec<Member> {
@@ -213,15 +216,15 @@ fn members_at(node: NodeId, addresses: &[SocketAddr]) -> Vec<Member> {
 }
 
 fn peers_except(net: &Net, except: NodeId) -> Vec<NodeId> {
-    net.addresses().into_keys().filter(|id| *id != except).collect()
+    net.peer_addresses().into_keys().filter(|id| *id != except).collect()
 }
 
-fn send_members(node: &Host, to: Vec<NodeId>, mut members: Vec<Member>) {
+fn send_members(host: &Host, to: Vec<NodeId>, mut members: Vec<Member>) {
     if to.is_empty() || members.is_empty() {
         return;
     }
     members.truncate(MEMBERS_MAX);
-    node.send(&to, Lane::Push, node_envelope(Message::Members { members }));
+    host.send(&to, Lane::Push, node_envelope(Message::Members { members }));
 }
 
 /// Whether an address is IPv6 link-local. Such an address needs a zone, which differs from machine to machine.

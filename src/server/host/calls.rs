@@ -19,8 +19,8 @@ use crate::lock::Mutex;
 use crate::msgpack;
 use crate::net::{Lane, Sent, URGENT_EXCHANGE};
 use crate::protocol::id::{NodeId, ShardId};
-use crate::server::rpc::member::{Command, CommandResult, PeerError, Timed};
-use crate::server::rpc::{Request, Response, Responses, Sampling, Timing, one_way};
+use crate::server::rpc::member::{Command, CommandResult, PeerError, TimedResult};
+use crate::server::rpc::{Request, Response, Responses, Sampling, Timing, one_way_delay};
 use crate::task;
 
 /// The reserved exchange id that marks the frames of calls. The protocol's exchanges have random ids.
@@ -43,7 +43,7 @@ enum Frame {
 type Waiter = Sender<(Response, Timing)>;
 
 /// Answers a request; `None` once the node is gone.
-type Server = Box<dyn Fn(Request) -> Option<Boxed<Response>> + Send + Sync>;
+type RequestHandler = Box<dyn Fn(Request) -> Option<Boxed<Response>> + Send + Sync>;
 
 /// A node's calls in progress, in both directions.
 #[derive(Default)]
@@ -51,14 +51,14 @@ pub(super) struct Calls {
     /// This node's calls that have no response yet, by callee and call id.
     waiting: Mutex<HashMap<(NodeId, u64), Waiter>>,
     /// How many requests of peers are being served.
-    serving: AtomicUsize,
-    server: OnceLock<Server>,
+    serving_count: AtomicUsize,
+    handler: OnceLock<RequestHandler>,
 }
 
 impl Host {
-    /// Starts serving peers' requests with `server`. Requests that arrive before this call are dropped.
-    pub(crate) fn serve_with(&self, server: Server) {
-        self.calls.server.get_or_init(|| server);
+    /// Starts serving peers' requests with `handler`. Requests that arrive before this call are dropped.
+    pub(crate) fn serve_with(&self, handler: RequestHandler) {
+        self.calls.handler.get_or_init(|| handler);
     }
 
     /// Sends the requests concurrently and waits for all. A request may address this node.
@@ -93,19 +93,22 @@ impl Host {
         peer: NodeId,
         shard: Option<ShardId>,
         command: Command,
-    ) -> Timed {
+    ) -> TimedResult {
         let request = match shard {
             Some(shard) => Request::Shard(shard, command),
             None => Request::Cluster(command),
         };
         let response = self.call_all(vec![(peer, request)]).await.each.pop().flatten();
         let Some((Response::Cluster(result), Timing { caller, callee })) = response else {
-            return Timed::failed(PeerError::Unreachable);
+            return TimedResult::failed(PeerError::Unreachable);
         };
-        let length = |(start, end): (Duration, Duration)| end.saturating_sub(start);
-        let transit = one_way(length(caller).saturating_sub(length(callee)), self.round_trip(peer));
-        let served = self.epoch + caller.0 + transit..self.epoch + caller.1 - transit;
-        Timed { result, served }
+        let duration_of = |(start, end): (Duration, Duration)| end.saturating_sub(start);
+        let transit = one_way_delay(
+            duration_of(caller).saturating_sub(duration_of(callee)),
+            self.round_trip(peer),
+        );
+        let served = self.clock_zero + caller.0 + transit..self.clock_zero + caller.1 - transit;
+        TimedResult { result, served_during: served }
     }
 
     /// Returns the round trip of the link to `peer`, if there is one; zero for this node. It is the measured time, but
@@ -114,7 +117,7 @@ impl Host {
         if peer == self.id {
             return Some(Duration::ZERO);
         }
-        let fault_delay = self.net.get()?.announced_delay(peer)?;
+        let fault_delay = self.net.get()?.announced_fault_delay(peer)?;
         Some(fault_delay.max(self.transfers.round_trip(peer)?))
     }
 
@@ -124,17 +127,17 @@ impl Host {
         peer: NodeId,
         request: Request,
     ) -> Option<(Response, Timing)> {
-        let (limit, sent) = (request.time_limit(), self.uptime());
+        let (time_limit, sent_at) = (request.time_limit(), self.uptime());
         if peer == self.id {
-            let served = task::spawn(self.calls.server.get()?(request)?);
-            let response = timeout(limit, served).await.ok()?;
-            let span = (sent, self.uptime());
+            let served = task::spawn(self.calls.handler.get()?(request)?);
+            let response = timeout(time_limit, served).await.ok()?;
+            let span = (sent_at, self.uptime());
             return Some((response, Timing { caller: span, callee: span }));
         }
         let (id, (waiter, response)) = (fastrand::u64(..), channel::bounded(1));
         self.calls.waiting.lock().insert((peer, id), waiter);
-        let response = if self.send_rpc(peer, &Frame::Request { id, sent, request }) {
-            timeout(limit, response.recv()).await.ok().and_then(Result::ok)
+        let response = if self.send_rpc(peer, &Frame::Request { id, sent: sent_at, request }) {
+            timeout(time_limit, response.recv()).await.ok().and_then(Result::ok)
         } else {
             None
         };
@@ -149,23 +152,25 @@ impl Host {
         peer: NodeId,
         bytes: &[u8],
     ) -> Option<(ShardId, Sampling)> {
-        let (calls, server, arrived) = (&self.calls, self.calls.server.get()?, self.uptime());
+        let (calls, handler, arrived_at) = (&self.calls, self.calls.handler.get()?, self.uptime());
         match msgpack::decode(bytes) {
-            Ok(Frame::Request { .. }) if calls.serving.load(Ordering::Relaxed) >= SERVING_MAX => {}
-            Ok(Frame::Request { id, sent, request }) => {
-                let (host, response) = (Arc::clone(self), server(request)?);
-                calls.serving.fetch_add(1, Ordering::Relaxed);
+            Ok(Frame::Request { .. })
+                if calls.serving_count.load(Ordering::Relaxed) >= SERVING_MAX => {}
+            Ok(Frame::Request { id, sent: sent_at, request }) => {
+                let (host, response) = (Arc::clone(self), handler(request)?);
+                calls.serving_count.fetch_add(1, Ordering::Relaxed);
                 task::spawn(async move {
                     let response = response.await;
-                    let callee = (arrived, host.uptime());
-                    host.send_rpc(peer, &Frame::Response { id, sent, callee, response });
-                    host.calls.serving.fetch_sub(1, Ordering::Relaxed);
+                    let callee = (arrived_at, host.uptime());
+                    host.send_rpc(peer, &Frame::Response { id, sent: sent_at, callee, response });
+                    host.calls.serving_count.fetch_sub(1, Ordering::Relaxed);
                 });
             }
-            Ok(Frame::Response { id, sent, callee, response }) => {
+            Ok(Frame::Response { id, sent: sent_at, callee, response }) => {
                 let waiter = calls.waiting.lock().remove(&(peer, id))?;
                 // The caller may have just timed out, so a failed send is ignored.
-                let _ = waiter.try_send((response, Timing { caller: (sent, arrived), callee }));
+                let _ =
+                    waiter.try_send((response, Timing { caller: (sent_at, arrived_at), callee }));
             }
             Ok(Frame::Sampling(shard, message)) => return Some((shard, message)),
             Err(error) => log::debug!("dropped an RPC frame from {peer:?}: {error}"),

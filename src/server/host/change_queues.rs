@@ -81,7 +81,7 @@ struct Unread {
     /// The estimated memory of the queued events and keys.
     bytes: usize,
     /// Whether changes after the queued ones were dropped.
-    has_loss: bool,
+    has_dropped_changes: bool,
     /// The shard's wall clock when it last queued keys. A key may be queued because it had expired by then (see
     /// `take_key`).
     expired_until: WallTime,
@@ -107,9 +107,9 @@ impl ChangeQueues {
         self.any(|_| true)
     }
 
-    /// Whether the query of any watch satisfies `wanted`.
-    pub(crate) fn any(&self, wanted: impl Fn(&Query) -> bool) -> bool {
-        self.0.read().iter().any(|queue| wanted(&queue.query))
+    /// Whether the query of any watch satisfies `predicate`.
+    pub(crate) fn any(&self, predicate: impl Fn(&Query) -> bool) -> bool {
+        self.0.read().iter().any(|queue| predicate(&queue.query))
     }
 
     /// Queues a shard's latest changes for each watch that wants them. A mirror also gets the keys that cells were
@@ -120,36 +120,36 @@ impl ChangeQueues {
         if changes.is_empty() && touched.is_empty() {
             return;
         }
-        let all = self.0.read();
-        let bytes_max = QUEUE_BYTES_MAX.min(ALL_QUEUES_BYTES_MAX / all.len().max(1));
-        for queue in all.iter().filter(|it| it.shards.contains(&shard.config().shard)) {
+        let queues = self.0.read();
+        let bytes_max = QUEUE_BYTES_MAX.min(ALL_QUEUES_BYTES_MAX / queues.len().max(1));
+        for queue in queues.iter().filter(|it| it.shards.contains(&shard.config().shard)) {
             let (query, mut unread) = (&queue.query, queue.unread.lock());
             let bytes_before = unread.bytes;
             if query.is_mirror() {
                 let keys = touched.iter().chain(changes.iter().map(|(key, _)| key));
                 unread.add_keys(
-                    keys.filter(|key| query.name(key).is_some()),
+                    keys.filter(|key| query.matching_name(key).is_some()),
                     shard.expired_until(),
                     bytes_max,
                 );
             } else {
                 unread.add_changes(query, shard.store().reader(), changes, bytes_max);
             }
-            if unread.bytes > bytes_before || unread.has_loss {
+            if unread.bytes > bytes_before || unread.has_dropped_changes {
                 queue.wake();
             }
         }
     }
 
-    /// Extends a mirror's pause, after it has taken `cost` to read a large key.
-    pub(crate) fn pause(&self, queue: &ChangeQueue, cost: Duration, now: Instant) {
+    /// Extends a mirror's pause, after it has taken `read_time` to read a large key.
+    pub(crate) fn pause(&self, queue: &ChangeQueue, read_time: Duration, now: Instant) {
         let is_paused =
             |unread: &Unread| unread.paused_until > Some(now) || !unread.deferred.is_empty();
         let other_paused_mirrors = (self.0.read().iter())
             .filter(|other| !std::ptr::eq(&***other, queue) && is_paused(&other.unread.lock()))
             .count();
         let pause =
-            cost * PAUSE_FACTOR * u32::try_from(1 + other_paused_mirrors).unwrap_or(u32::MAX);
+            read_time * PAUSE_FACTOR * u32::try_from(1 + other_paused_mirrors).unwrap_or(u32::MAX);
         let paused_until = &mut queue.unread.lock().paused_until;
         *paused_until = Some(paused_until.map_or(now, |until| until.max(now)) + pause);
     }
@@ -158,7 +158,7 @@ impl ChangeQueues {
     /// without events.
     pub(crate) fn report_gap(&self, shard: ShardId) {
         for queue in self.0.read().iter().filter(|it| it.shards.contains(&shard)) {
-            queue.unread.lock().has_loss = true;
+            queue.unread.lock().has_dropped_changes = true;
             queue.wake();
         }
     }
@@ -171,7 +171,7 @@ impl ChangeQueues {
 
 impl ChangeQueue {
     /// Returns once there may be something new since the last call.
-    pub(crate) async fn woken(&self) {
+    pub(crate) async fn wait_for_wakeup(&self) {
         // The queue holds the sender, so this cannot fail.
         let _ = self.wakeups.1.recv().await;
     }
@@ -187,7 +187,7 @@ impl ChangeQueue {
             unread.bytes -= event.bytes();
             events.push(event);
         }
-        if unread.has_loss && unread.events.is_empty() {
+        if unread.has_dropped_changes && unread.events.is_empty() {
             *unread = Unread::default();
             events.push(Event::Lost);
         }
@@ -221,7 +221,7 @@ impl ChangeQueue {
     }
 
     /// Returns the time until a deferred key can be taken, or `None` if no key is deferred.
-    pub(crate) fn next_deferred(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn time_until_deferred(&self, now: Instant) -> Option<Duration> {
         let unread = self.unread.lock();
         (!unread.deferred.is_empty()).then(|| unread.pause_left(now))
     }
@@ -248,9 +248,9 @@ impl Unread {
     ) {
         self.expired_until = if self.queued.is_empty() { now } else { now.max(self.expired_until) };
         for key in keys {
-            if self.has_loss || self.bytes > bytes_max {
+            if self.has_dropped_changes || self.bytes > bytes_max {
                 // The mirror starts over, and needs none of the keys.
-                *self = Self { has_loss: true, ..Self::default() };
+                *self = Self { has_dropped_changes: true, ..Self::default() };
                 return;
             }
             if self.queued.insert(key.clone()) {
@@ -265,29 +265,30 @@ impl Unread {
         // The store shows the state after all of these changes, so only a key's last write can be given its value. The
         // changes are therefore scanned newest first, and then queued in their original order. An `expire` event only
         // sets a TTL, and does not count as a later write.
-        let (mut written_later, has_values) = (HashSet::new(), query.detail == Detail::Changes);
+        let (mut written_later, wants_values) = (HashSet::new(), query.detail == Detail::Changes);
         let wanted = changes.iter().rev().filter_map(|(key, change)| {
-            let name = query.name(key)?;
+            let name = query.matching_name(key)?;
             // `$` is the class of string commands in Redis' keyspace notifications.
             let is_string_write = change.class == '$';
-            let has_value = has_values
+            let includes_value = wants_values
                 && change.name != "expire"
                 && written_later.insert(name)
                 && is_string_write;
-            Some((key, name, change.name, has_value))
+            Some((key, name, change.name, includes_value))
         });
-        for (key, name, event, has_value) in Vec::from_iter(wanted).into_iter().rev() {
+        for (key, name, event_name, includes_value) in Vec::from_iter(wanted).into_iter().rev() {
             let is_full =
-                self.bytes > bytes_max || !has_values && self.events.len() >= KEY_EVENTS_MAX;
-            self.has_loss |= is_full;
-            if self.has_loss {
+                self.bytes > bytes_max || !wants_values && self.events.len() >= KEY_EVENTS_MAX;
+            self.has_dropped_changes |= is_full;
+            if self.has_dropped_changes {
                 return;
             }
             let copy_if_short = |value: Option<&[u8]>| {
                 value.filter(|it| it.len() <= VALUE_BYTES_MAX).map(ByteBuf::from)
             };
-            let value = has_value.then(|| reader.string(key, wall(), copy_if_short)).flatten();
-            let change = KeyChange { key: ByteBuf::from(name), event: event.to_owned(), value };
+            let value = includes_value.then(|| reader.string(key, wall(), copy_if_short)).flatten();
+            let change =
+                KeyChange { key: ByteBuf::from(name), event: event_name.to_owned(), value };
             let event = Event::Change { change, remains: reader.has_stored_value(key) };
             self.bytes += event.bytes();
             self.events.push_back(event);

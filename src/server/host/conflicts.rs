@@ -78,23 +78,27 @@ impl Host {
     pub(crate) fn record_losses(
         &self,
         shard: &Shard,
-        LossReport { records, skipped, ttls }: LossReport,
+        LossReport { records, skipped_count: skipped, lost_ttls: ttls }: LossReport,
     ) {
         let (now, limit) = (wall(), self.memory.limit());
         let conflicts = &mut *self.conflicts.lock();
-        // `ttls` lists the TTLs that have lost. A record must not keep a lost value beyond its TTL.
+        // `lost_ttls` lists the TTLs that have lost. A record must not keep a lost value beyond its TTL.
         conflicts.is_changed |= !ttls.is_empty();
         ttls.iter().for_each(|(key, stamp, expires_at)| {
-            conflicts.records.add_ttl(key, *stamp, *expires_at)
+            conflicts.records.add_lost_ttl(key, *stamp, *expires_at)
         });
         for (mut record, must_log) in records {
             record.at = now;
             for origin in [record.winner.stamp.origin, record.loser.stamp.origin] {
-                conflicts.writers.entry(origin).or_insert_with(|| Version::name(shard, origin));
+                conflicts
+                    .writers
+                    .entry(origin)
+                    .or_insert_with(|| Version::writer_name(shard, origin));
             }
-            let lost_to_delete = record.winner.field.is_whole_key() && !record.winner.has_value();
-            // `may_uncover` means that the loser is still stored, but hidden.
-            let may_return = lost_to_delete || shard.store().may_uncover(&record);
+            let lost_to_delete =
+                record.winner.field.is_whole_key() && !record.winner.has_client_value();
+            // `may_become_visible` means that the loser is still stored, but hidden.
+            let may_return = lost_to_delete || shard.store().may_become_visible(&record);
             if may_return && conflicts.pending_bytes + record.bytes() <= PENDING_BYTES_MAX {
                 conflicts.pending_bytes += record.bytes();
                 conflicts.pending.push((record, must_log));
@@ -102,6 +106,6 @@ impl Host {
                 conflicts.add(record, must_log, limit);
             }
         }
-        conflicts.records.dropped += skipped;
+        conflicts.records.dropped_count += skipped;
     }
 }

@@ -82,7 +82,7 @@ impl Detector {
     }
 
     /// Handles a link coming up.
-    pub(crate) fn linked(&self, net: &Net, now: Time, peer: NodeId, name: &str) {
+    pub(crate) fn on_link_up(&self, net: &Net, now: Time, peer: NodeId, name: &str) {
         let mut inner = self.inner.lock();
         inner.names.insert(peer, name.to_owned());
         self.handle(&mut inner, net, now, MembershipInput::Linked(peer));
@@ -94,33 +94,33 @@ impl Detector {
     }
 
     /// Handles a link going down.
-    pub(crate) fn unlinked(&self, net: &Net, now: Time, peer: NodeId) {
+    pub(crate) fn on_link_down(&self, net: &Net, now: Time, peer: NodeId) {
         self.handle(&mut self.inner.lock(), net, now, MembershipInput::Unlinked(peer));
     }
 
     /// Handles a peer's datagram.
-    pub(crate) fn datagram(&self, net: &Net, now: Time, from: NodeId, bytes: &[u8]) {
+    pub(crate) fn on_datagram(&self, net: &Net, now: Time, from: NodeId, bytes: &[u8]) {
         self.handle(&mut self.inner.lock(), net, now, MembershipInput::Datagram { from, bytes });
     }
 
     /// Passes the detector each link's latest traffic and round trip, and runs the timers that are due.
     fn wake(&self, host: &Host, net: &Net) {
-        let (now, clock_start) = (host.now(), host.epoch);
+        let (now, clock_zero) = (host.now(), host.clock_zero);
         if net.is_offline() {
             // An offline node acts like a stopped process: it must not suspect peers because it receives nothing.
             return self.wake_at.store((now + OFFLINE_INTERVAL).as_nanos(), Ordering::SeqCst);
         }
-        let last_seen = net.heard();
+        let last_traffic = net.heard();
         let round_trips = Vec::from_iter(
-            last_seen.iter().filter_map(|(peer, _)| Some((*peer, host.round_trip(*peer)?))),
+            last_traffic.iter().filter_map(|(peer, _)| Some((*peer, host.round_trip(*peer)?))),
         );
         let mut inner = self.inner.lock();
-        let last_seen = last_seen.into_iter().map(|(from, instant)| {
-            let nanos = instant.saturating_duration_since(clock_start).as_nanos();
+        let last_traffic = last_traffic.into_iter().map(|(from, instant)| {
+            let nanos = instant.saturating_duration_since(clock_zero).as_nanos();
             (from, Time::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
         });
         let DetectorState { membership, output, .. } = &mut *inner;
-        membership.on_traffic_from_all(now, last_seen, output);
+        membership.on_traffic_from_all(now, last_traffic, output);
         membership.set_round_trips(round_trips);
         self.handle(&mut inner, net, now, MembershipInput::Wake);
     }

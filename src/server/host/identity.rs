@@ -18,7 +18,7 @@ pub(crate) const IDENTITY_BLOB: &str = "identity";
 
 /// The identity that a node starts with.
 #[derive(Debug)]
-pub(crate) struct Identified {
+pub(crate) struct LoadedIdentity {
     pub(crate) identity: NodeIdentity,
     /// Whether it replaces a missing or damaged one.
     pub(crate) is_substitute: bool,
@@ -29,25 +29,25 @@ pub(crate) struct Identified {
 ///
 /// # Errors
 /// If the identity is missing or damaged, and `salvage` is off. Nothing is changed then.
-pub(crate) fn identify(
+pub(crate) fn load_identity(
     directory: &Directory,
     fresh: &NodeIdentity,
     salvage: bool,
-) -> Result<Identified, StartError> {
+) -> Result<LoadedIdentity, StartError> {
     let substitute = |why: &dyn std::fmt::Display| {
         log::warn!(
             "{why}. This node continues under a new id, {}, with the readable data; its old id \
              stays a member until it is retired (`quorumor members`, `quorumor retire NODE`)",
             fresh.node_id()
         );
-        Ok(Identified { identity: fresh.clone(), is_substitute: true })
+        Ok(LoadedIdentity { identity: fresh.clone(), is_substitute: true })
     };
     let found = directory.read_blob(IDENTITY_BLOB).map_err(StartError::from);
     match found.and_then(|seed| seed.map(|seed| parse(seed, directory.path())).transpose()) {
-        Ok(Some(identity)) => Ok(Identified { identity, is_substitute: false }),
+        Ok(Some(identity)) => Ok(LoadedIdentity { identity, is_substitute: false }),
         Ok(None) if !directory.has_journal()? => {
             directory.write_blob(IDENTITY_BLOB, fresh.seed())?;
-            Ok(Identified { identity: fresh.clone(), is_substitute: false })
+            Ok(LoadedIdentity { identity: fresh.clone(), is_substitute: false })
         }
         Ok(None) => {
             let missing = directory.blob_path(IDENTITY_BLOB)?;
@@ -136,7 +136,7 @@ mod tests {
 
     fn start_in(path: &Path, fresh: &NodeIdentity) -> Result<NodeIdentity, StartError> {
         let directory = Directory::open(path)?;
-        let identified = identify(&directory, fresh, false)?;
+        let identified = load_identity(&directory, fresh, false)?;
         let options = JournalOptions::new(Sync::Always);
         Journal::open(&directory, options, &mut |_| Ok(()), &mut |_| {})?;
         assert!(!identified.is_substitute);
@@ -151,7 +151,7 @@ mod tests {
         let (whole, part) = (folder.path().join("whole"), folder.path().join("part"));
         let fresh = NodeIdentity::fresh().unwrap();
         let directory = Directory::open(&whole).unwrap();
-        identify(&directory, &fresh, false).unwrap();
+        load_identity(&directory, &fresh, false).unwrap();
         let journal_blob_before_segment = fs::read(whole.join("journal.blob")).unwrap();
         drop(directory);
         start_in(&whole, &fresh).unwrap();

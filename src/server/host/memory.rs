@@ -29,7 +29,7 @@ impl Memory {
         let mut budget = self.budget.lock();
         change(&mut budget);
         self.is_limited.store(budget.limit.is_some(), Relaxed);
-        self.is_eviction_due.store(budget.is_due(), Relaxed);
+        self.is_eviction_due.store(budget.is_eviction_due(), Relaxed);
     }
 
     #[inline]

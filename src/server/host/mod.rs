@@ -70,7 +70,7 @@ pub(crate) struct Host {
     /// The wire levels that this node speaks.
     pub(crate) levels: Levels,
     /// The instant that the node's clock counts from. It is unrelated to the epochs of mode switches.
-    pub(crate) epoch: Instant,
+    pub(crate) clock_zero: Instant,
     /// The links. Set once the socket is bound. Messages sent before that are dropped; gossip rounds repair that.
     pub(crate) net: OnceLock<Net>,
     pub(crate) detector: Detector,
@@ -97,13 +97,13 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// Creates a host without links, whose clock counts from `epoch`.
+    /// Creates a host without links, whose clock counts from `clock_zero`.
     pub(crate) fn new(
         config: NodeConfig,
         layout: Option<Layout>,
         overlay: Overlay,
         levels: Levels,
-        epoch: Instant,
+        clock_zero: Instant,
     ) -> Result<Self, getrandom::Error> {
         let id = config.identity.node_id();
         let host = Self {
@@ -112,9 +112,9 @@ impl Host {
             layout,
             overlay,
             levels,
-            epoch,
+            clock_zero,
             net: OnceLock::new(),
-            detector: Detector::new(id, since(epoch))?,
+            detector: Detector::new(id, time_since(clock_zero))?,
             addresses: Addresses::default(),
             transfers: Transfers::default(),
             calls: Calls::default(),
@@ -149,7 +149,7 @@ impl Host {
 
     /// Returns how keys map to shards. An unpartitioned cluster has one shard.
     #[inline]
-    pub(crate) fn shards(&self) -> Layout {
+    pub(crate) fn effective_layout(&self) -> Layout {
         self.layout.unwrap_or(Layout::ONE)
     }
 
@@ -160,12 +160,12 @@ impl Host {
 
     #[inline]
     pub(crate) fn now(&self) -> Time {
-        since(self.epoch)
+        time_since(self.clock_zero)
     }
 
     /// Converts `nanos` on the node's clock to an instant. Returns `None` for [`NEVER`].
     pub(crate) fn instant(&self, nanos: u64) -> Option<Instant> {
-        self.epoch.checked_add(Duration::from_nanos(nanos)).filter(|_| nanos != NEVER)
+        self.clock_zero.checked_add(Duration::from_nanos(nanos)).filter(|_| nanos != NEVER)
     }
 
     /// Whether the node is in service: it is not closed, not leaving, and not stopping because another node has its
@@ -235,15 +235,15 @@ impl Host {
     }
 }
 
-/// Returns the time on a clock that started at `epoch`.
-fn since(epoch: Instant) -> Time {
-    Time::from_nanos(u64::try_from(epoch.elapsed().as_nanos()).unwrap_or(NEVER))
+/// Returns the time on a clock that started at `clock_zero`.
+fn time_since(clock_zero: Instant) -> Time {
+    Time::from_nanos(u64::try_from(clock_zero.elapsed().as_nanos()).unwrap_or(NEVER))
 }
 
 /// Returns the wall-clock time against which TTLs are checked.
 pub(crate) fn wall() -> WallTime {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    let since_unix_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    WallTime(u64::try_from(since_unix_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Returns the current time and a random seed (`dice`), for a task.

@@ -26,7 +26,7 @@ const HANDLER_SHIFT: u32 = 48;
 /// The tasks of a node that have no outcome yet.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
-    futures: Mailboxes<Outcome>,
+    mailboxes: Mailboxes<Outcome>,
     handlers: RwLock<Vec<HandlerEntry>>,
 }
 
@@ -35,15 +35,15 @@ pub(crate) struct Pending {
 #[derive(Debug)]
 struct HandlerEntry {
     answers: Weak<Answers>,
-    issued: Arc<AtomicU64>,
+    next_offset: Arc<AtomicU64>,
 }
 
 /// Issues tokens for requests that the shard answers later, and passes those answers to a callback.
 pub struct Answers {
     /// The lowest token of this handler.
-    first: u64,
-    /// The offset of the next token from `first`.
-    next: Arc<AtomicU64>,
+    first_token: u64,
+    /// The offset of the next token from `first_token`.
+    next_offset: Arc<AtomicU64>,
     on_outcome: Box<dyn Fn(Token, Outcome) + Send + Sync>,
     waker: Waker,
 }
@@ -51,26 +51,26 @@ pub struct Answers {
 impl Answers {
     /// Returns a token that was never used before.
     pub fn token(&self) -> Token {
-        Token(self.first + self.next.fetch_add(1, Ordering::Relaxed))
+        Token(self.first_token + self.next_offset.fetch_add(1, Ordering::Relaxed))
     }
 }
 
 impl fmt::Debug for Answers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Answers").field("first", &self.first).finish_non_exhaustive()
+        f.debug_struct("Answers").field("first", &self.first_token).finish_non_exhaustive()
     }
 }
 
 /// Channels that are addressed by token.
 #[derive(Debug)]
 pub(crate) struct Mailboxes<T> {
-    next: AtomicU64,
+    next_token: AtomicU64,
     open: Mutex<BTreeMap<Token, Sender<T>>>,
 }
 
 /// Receives the messages sent to its token, until it is dropped.
 pub(crate) struct Mailbox<'a, T> {
-    all: &'a Mailboxes<T>,
+    mailboxes: &'a Mailboxes<T>,
     pub(crate) token: Token,
     pub(crate) opened_at: Instant,
     receiver: Receiver<T>,
@@ -79,13 +79,13 @@ pub(crate) struct Mailbox<'a, T> {
 impl Pending {
     /// Opens a mailbox for one outcome.
     pub(crate) fn open(&self) -> Mailbox<'_, Outcome> {
-        self.futures.open(1)
+        self.mailboxes.open(1)
     }
 
     /// Delivers an outcome to its token's mailbox or callback. Drops it if that is gone.
-    pub(crate) fn answer(&self, token: Token, outcome: Outcome) {
+    pub(crate) fn deliver(&self, token: Token, outcome: Outcome) {
         let Some(index) = (token.0 >> HANDLER_SHIFT).checked_sub(1) else {
-            return self.futures.send(token, outcome);
+            return self.mailboxes.send(token, outcome);
         };
         let handler = self.handlers.read().get(index as usize).and_then(|it| it.answers.upgrade());
         if let Some(handler) = handler {
@@ -105,15 +105,15 @@ impl Pending {
     ) -> Arc<Answers> {
         let mut handlers = self.handlers.write();
         // Reuse the entry of a dropped handle. Its counter continues, so no token is reused.
-        let free = handlers.iter().position(|handler| handler.answers.strong_count() == 0);
-        let index = free.unwrap_or_else(|| {
-            handlers.push(HandlerEntry { answers: Weak::new(), issued: Arc::default() });
+        let free_index = handlers.iter().position(|handler| handler.answers.strong_count() == 0);
+        let index = free_index.unwrap_or_else(|| {
+            handlers.push(HandlerEntry { answers: Weak::new(), next_offset: Arc::default() });
             handlers.len() - 1
         });
         let handler = handlers.get_mut(index).expect("found or made above");
-        let first = (index as u64 + 1) << HANDLER_SHIFT;
-        let next = Arc::clone(&handler.issued);
-        let answers = Arc::new(Answers { first, next, on_outcome, waker });
+        let first_token = (index as u64 + 1) << HANDLER_SHIFT;
+        let next_offset = Arc::clone(&handler.next_offset);
+        let answers = Arc::new(Answers { first_token, next_offset, on_outcome, waker });
         handler.answers = Arc::downgrade(&answers);
         answers
     }
@@ -121,17 +121,17 @@ impl Pending {
 
 impl<T> Default for Mailboxes<T> {
     fn default() -> Self {
-        Self { next: AtomicU64::new(1), open: Mutex::default() }
+        Self { next_token: AtomicU64::new(1), open: Mutex::default() }
     }
 }
 
 impl<T> Mailboxes<T> {
     /// Opens a mailbox for up to `capacity` messages. Its buffer is allocated at once.
     pub(crate) fn open(&self, capacity: usize) -> Mailbox<'_, T> {
-        let token = Token(self.next.fetch_add(1, Ordering::Relaxed));
+        let token = Token(self.next_token.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = channel::bounded(capacity);
         self.open.lock().insert(token, sender);
-        Mailbox { all: self, token, opened_at: Instant::now(), receiver }
+        Mailbox { mailboxes: self, token, opened_at: Instant::now(), receiver }
     }
 
     /// Sends a message to a mailbox, or drops it if the mailbox is gone or full.
@@ -152,7 +152,7 @@ impl<T> Mailbox<'_, T> {
 
 impl<T> Drop for Mailbox<'_, T> {
     fn drop(&mut self) {
-        self.all.open.lock().remove(&self.token);
+        self.mailboxes.open.lock().remove(&self.token);
     }
 }
 
@@ -176,19 +176,19 @@ mod tests {
         let (first, second) = (handler("first"), handler("second"));
         let tokens = [first.token(), second.token(), first.token()];
         for token in tokens {
-            pending.answer(token, Outcome::answered(Answer::Ok));
+            pending.deliver(token, Outcome::answered(Answer::Ok));
         }
         let [one, two, three] = tokens;
         assert_eq!(*received.lock(), [("first", one), ("second", two), ("first", three)]);
         drop(first);
-        pending.answer(pending.open().token, Outcome::answered(Answer::Ok));
-        pending.answer(one, Outcome::answered(Answer::Ok));
+        pending.deliver(pending.open().token, Outcome::answered(Answer::Ok));
+        pending.deliver(one, Outcome::answered(Answer::Ok));
         assert_eq!(received.lock().len(), 3);
         // A new handle reuses the entry, but not the tokens.
         let third = handler("third");
         let four = third.token();
         assert!(!tokens.contains(&four));
-        pending.answer(four, Outcome::answered(Answer::Ok));
+        pending.deliver(four, Outcome::answered(Answer::Ok));
         assert_eq!(received.lock().last(), Some(&("third", four)));
     }
 }

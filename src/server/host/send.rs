@@ -48,7 +48,7 @@ impl Host {
 
     /// Registers a new link with `Transfers`.
     pub(in crate::server) fn on_link_up(&self, net: &Net, peer: NodeId, round_trip: Duration) {
-        let level = net.level(peer).unwrap_or_default();
+        let level = net.link_level(peer).unwrap_or_default();
         let is_direct = net.is_direct_network_link(peer);
         self.transfers.link_up(peer, LinkProperties { round_trip, level, is_direct });
     }
@@ -58,7 +58,7 @@ impl Host {
         let Some(net) = self.net.get() else { return };
         for Packet { to, lane, bytes } in packets {
             let length = bytes.len();
-            if net.level(to) >= Some(LEVEL_25)
+            if net.link_level(to) >= Some(LEVEL_25)
                 && net.send(to, net_lane_of(lane), bytes) == SendResult::Queued
             {
                 self.sent.count("transfer", length);
@@ -80,8 +80,8 @@ impl Host {
         to: NodeId,
         splitter: MessageSplitter<'_>,
     ) -> Option<Bytes> {
-        self.net.get()?.level(to).filter(|level| *level >= LEVEL_25)?;
-        Some(self.transfers.offer(self.now(), to, &self.transfers.outline(splitter))?.0)
+        self.net.get()?.link_level(to).filter(|level| *level >= LEVEL_25)?;
+        Some(self.transfers.offer(self.now(), to, &self.transfers.build_outline(splitter))?.0)
     }
 
     /// Stops talking to peers that do not speak the cluster's wire level.
@@ -99,14 +99,14 @@ impl Host {
 
     /// Encodes a message and queues it for each peer, on `net_lane`.
     ///
-    /// `lane` is set only for a message of a shard's output, and only such a message may travel as a transfer.
+    /// `protocol_lane` is set only for a message of a shard's output, and only such a message may travel as a transfer.
     /// `forwarders` are the receivers that pass pieces of its large values on to each other, so that this node sends
     /// each value only once.
     fn send_on(
         &self,
         to: &[NodeId],
         net_lane: NetLane,
-        lane: Option<Lane>,
+        protocol_lane: Option<Lane>,
         forwarders: &[NodeId],
         mut envelope: Envelope,
     ) {
@@ -115,7 +115,7 @@ impl Host {
         let only_level = Some(self.levels.max).filter(|max| *max == self.levels.min);
         let (kind, mut cached_encoding) = (envelope.message.kind(), None);
         for peer in to {
-            let Some(level) = only_level.or_else(|| net.level(*peer)) else { continue };
+            let Some(level) = only_level.or_else(|| net.link_level(*peer)) else { continue };
             // The encoding is reused for consecutive peers of the same level.
             if level != envelope.version {
                 (envelope.version, cached_encoding) = (level, None);
@@ -124,20 +124,21 @@ impl Host {
                 let frame = encode_frame(&envelope);
                 // `cut` finds the message's large parts, and returns `None` if it should be sent whole.
                 let splitter = (level >= LEVEL_25).then(|| cut(&envelope, &frame)).flatten();
-                let outline = splitter.map(|it| self.transfers.outline(it).striped(forwarders));
-                (frame, outline.zip(lane))
+                let outline =
+                    splitter.map(|it| self.transfers.build_outline(it).with_forwarders(forwarders));
+                (frame, outline.zip(protocol_lane))
             });
             // A message without an outline is sent whole, unless it would repeat a large write that is still on its way
             // to the peer (see `in_flight`). One with an outline is sent as an offer, unless too much is already queued
             // for the peer.
             let (net_lane, frame) = match outline {
                 None => (net_lane, self.in_flight.admit(*peer, &envelope, frame.clone())),
-                Some((outline, lane)) => {
+                Some((outline, protocol_lane)) => {
                     let offer = self.transfers.offer(self.now(), *peer, outline);
                     if offer.is_none() {
                         self.sent.count_dropped();
                     }
-                    (net_lane_of(outline.lane(*lane)), offer.map(|(frame, _)| frame))
+                    (net_lane_of(outline.offer_lane(*protocol_lane)), offer.map(|(frame, _)| frame))
                 }
             };
             let Some(frame) = frame else { continue };
@@ -161,11 +162,11 @@ impl Host {
             // A random id in the lower half of the range cannot collide with the reserved ids at its top.
             NetLane::Exchange { id: fastrand::u64(..1 << 63), last: true }
         };
-        let queued = net.send(to, lane, frame);
-        if queued == SendResult::Queued {
+        let result = net.send(to, lane, frame);
+        if result == SendResult::Queued {
             self.sent.count("route", bytes);
         }
-        queued
+        result
     }
 }
 

@@ -43,7 +43,7 @@ pub(super) fn set_link(home: &Replica, peer: NodeId, fault: LinkFault) -> Result
     }
     // A peer whose link has a fault counts as known, so that the link can be healed after the peer has left the
     // cluster.
-    let is_known = net.addresses().contains_key(&peer)
+    let is_known = net.peer_addresses().contains_key(&peer)
         || net.faults().iter().any(|(faulty, _)| *faulty == peer)
         || home.lock().shard().members().any(|(member, _)| member == peer);
     if peer == host.id || !is_known {

@@ -35,12 +35,19 @@ pub(super) fn describe_key(replica: &Replica, key: &[u8], field: Option<&[u8]>) 
     let winner = provenance.winner.map(|winner| Version::of(shard, winner.stamp));
     let losers = provenance.losers.iter().take(CONFLICTS_MAX);
     let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
-    // Members below wire level 26 do not know the `fingerprint` field.
-    let fingerprint =
+    // Members below wire level 26 do not know the `key_hash` field.
+    let key_hash =
         (shard.wire_level() >= LEVEL_26).then(|| shard.reader().version(key, moment.wall).0);
     drop(guard);
     let (preview, truncated) = answer.map(|it| preview(provenance.kind, it)).unwrap_or_default();
-    Inspection { kind: provenance.kind.to_owned(), preview, truncated, winner, losers, fingerprint }
+    Inspection {
+        kind: provenance.kind.to_owned(),
+        preview,
+        truncated,
+        winner,
+        losers,
+        fingerprint: key_hash,
+    }
 }
 
 /// Returns a node's latest conflicts, in the older form that members below wire level 26 ask for.
@@ -48,8 +55,8 @@ pub(super) fn latest_conflicts(replicas: &Replicas) -> Vec<Conflict> {
     let RecordsPage { records, now, .. } = conflicts::page(replicas, &RecordsQuery::LATEST);
     let conflict = |Record { key, winner, loser, at, .. }| Conflict {
         key: truncated_text(&key).0,
-        winner: Version::named(winner.stamp, winner.writer),
-        loser: Version::named(loser.stamp, loser.writer),
+        winner: Version::with_writer_name(winner.stamp, winner.writer),
+        loser: Version::with_writer_name(loser.stamp, loser.writer),
         seen_at: replicas.home.host.config.name.clone(),
         age: Duration::from_millis(now.0.saturating_sub(at.0)),
     };
@@ -63,15 +70,15 @@ fn preview_operation<'a>(
     field: Option<&'a [u8]>,
 ) -> Option<Operation<'a>> {
     let key = Argument(key);
-    let part = Part { cursor: 0, count: PREVIEW_ELEMENTS_MAX.into(), pattern: None };
+    let first_page = Part { cursor: 0, count: PREVIEW_ELEMENTS_MAX.into(), pattern: None };
     Some(match (kind, field) {
         ("string", _) => {
             Operation::Text(Text::GetRange { key, start: 0, end: PREVIEW_BYTES_MAX as i64 })
         }
         ("hash", Some(field)) => Operation::Hash(Hash::Get(key, Argument(field))),
-        ("hash", None) => Operation::Hash(Hash::Scan(key, part)),
-        ("set", _) => Operation::Sets(Sets::Scan(key, part)),
-        ("zset", _) => Operation::Sorted(Sorted::Scan(key, part)),
+        ("hash", None) => Operation::Hash(Hash::Scan(key, first_page)),
+        ("set", _) => Operation::Sets(Sets::Scan(key, first_page)),
+        ("zset", _) => Operation::Sorted(Sorted::Scan(key, first_page)),
         ("list", _) => Operation::Lists(Lists::Range(key, 0, PREVIEW_ELEMENTS_MAX.into())),
         _ => return None,
     })
@@ -110,5 +117,5 @@ fn preview(kind: &str, answer: Answer) -> (String, bool) {
 /// Returns the start of `bytes` as text, and whether it is truncated.
 fn truncated_text(bytes: &[u8]) -> (String, bool) {
     let shown = bytes.get(..PREVIEW_BYTES_MAX).unwrap_or(bytes);
-    (crate::text::lossless(shown), shown.len() < bytes.len())
+    (crate::text::escape_invalid_utf8(shown), shown.len() < bytes.len())
 }

@@ -44,7 +44,7 @@ impl Reservation {
 /// Returns the wire level of each link.
 pub(super) fn levels(host: &Host) -> Vec<(NodeId, u8)> {
     let net = host.net();
-    net.addresses().into_keys().filter_map(|it| Some((it, net.level(it)?))).collect()
+    net.peer_addresses().into_keys().filter_map(|it| Some((it, net.link_level(it)?))).collect()
 }
 
 /// Sends `count` packets to each peer, cycling through the peers, with `pause` between two packets. Returns, for each
@@ -85,7 +85,7 @@ pub(super) async fn fetch(host: &Host, peer: NodeId, time: Duration) -> Option<f
     let budget =
         PaddingBudget { bytes: u32::MAX as usize, time: time.min(PaddingBudget::TIME_MAX) };
     host.send_packets(vec![host.transfers.request_padding(host.now(), peer, budget)?]);
-    while host.transfers.awaits_padding(host.now()) {
+    while host.transfers.poll_rate_measurements(host.now()) {
         task::sleep(POLL_INTERVAL).await;
     }
     host.transfers.rate_from(host.now(), peer)

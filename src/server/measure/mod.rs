@@ -40,8 +40,8 @@ pub(crate) async fn serve(
 ) -> CommandResult {
     let (home, net) = (&admin.replicas.home, admin.host.net());
     let shard = shard.unwrap_or(home.id);
-    let moved = || PeerError::Invalid(format!("shard {shard} has moved: try again"));
-    let replica = admin.replicas.get(shard).ok_or_else(moved)?;
+    let moved_error = || PeerError::Invalid(format!("shard {shard} has moved: try again"));
+    let replica = admin.replicas.get(shard).ok_or_else(moved_error)?;
     let set_link = |peer, fault| {
         faults::set_link(home, peer, fault).map_err(|error| PeerError::Invalid(error.to_string()))
     };
@@ -78,12 +78,12 @@ pub(crate) async fn serve(
         }
         // Waits until the replica holds a write. From wire level 25, the output says how long ago it arrived.
         Command::Hold(dot, within) => {
-            let holds =
+            let has_write =
                 replica.await_dot(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;
-            if holds && replica.lock().shard().wire_level() >= LEVEL_25 {
+            if has_write && replica.lock().shard().wire_level() >= LEVEL_25 {
                 CommandOutput::Arrived(replica.arrived_ago(dot))
             } else {
-                CommandOutput::Holds(holds)
+                CommandOutput::Holds(has_write)
             }
         }
         Command::Timeline { cursor, notes_max } => {
@@ -108,7 +108,8 @@ async fn execute(requests: &Requests, bytes: &[u8]) -> Result<Outcome, PeerError
         Operation::decode(bytes).map_err(|error| PeerError::Invalid(error.to_string()))?;
     let outcome = requests.execute(operation).await;
     let written = outcome.last_write();
-    let answer = outcome.checked().map_err(|error| PeerError::Refused(error.to_string()))?;
+    let answer =
+        outcome.into_checked_answer().map_err(|error| PeerError::Refused(error.to_string()))?;
     check_size(answer.bytes())?;
     Ok(Outcome { answer, written })
 }

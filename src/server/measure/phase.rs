@@ -31,7 +31,7 @@ use crate::server::replica::Replica;
 use crate::server::requests::Client;
 use crate::server::rpc::probe::{
     OPERATIONS_MAX, Plan, ProbeWrite, Progress, Records, Refusal, ShardRecords, Step,
-    VALUE_HEAD_BYTES, VALUES_BYTES_MAX, Writes, key_name, key_prefix, value,
+    VALUE_HEAD_BYTES, VALUES_BYTES_MAX, Writes, key_name, key_prefix, value_of_write,
 };
 use crate::task;
 
@@ -125,11 +125,11 @@ pub(super) struct Phase {
     pub(super) read_latencies: Mutex<Vec<Duration>>,
     /// How many copies on peers a write waits for. This setting is part of the plan's `variation`, its optional
     /// overrides, so it is `Some` exactly if the plan has those.
-    copies: Option<usize>,
+    required_copies: Option<usize>,
     /// The planned steps, until `run` takes them.
     steps: Mutex<Option<Vec<Step>>>,
     /// How many steps have not finished.
-    pending: AtomicUsize,
+    unfinished_steps: AtomicUsize,
     cancelled: AtomicBool,
     /// The messages and bytes that the node had sent when the phase started.
     sent_before: Mutex<(u64, u64)>,
@@ -160,8 +160,8 @@ impl Phase {
             seed,
             value_bytes,
             read_latencies: Mutex::default(),
-            copies: variation.map(|it| it.copies),
-            pending: AtomicUsize::new(steps.len()),
+            required_copies: variation.map(|it| it.copies),
+            unfinished_steps: AtomicUsize::new(steps.len()),
             steps: Mutex::new(Some(steps)),
             cancelled: AtomicBool::new(false),
             sent_before: Mutex::default(),
@@ -178,30 +178,33 @@ impl Phase {
     /// Issues each step at its planned time, counted from `start` on the node's clock, without waiting for earlier
     /// replies.
     ///
-    /// `running` counts this call itself as in flight, so that the session's cleanup waits until all steps are issued.
-    /// Each step is added to the same counter, `running.0`, until it finishes.
+    /// `in_flight_guard` counts this call itself as in flight, so that the session's cleanup waits until all steps are issued.
+    /// Each step is added to the same counter, `in_flight_guard.0`, until it finishes.
     pub(super) async fn run(
         self: Arc<Self>,
         admin: Arc<Admin>,
         start: Duration,
-        running: InFlight,
+        in_flight_guard: InFlight,
     ) {
         let Some(steps) = self.steps.lock().take() else { return };
-        self.wait_until_due(&admin.host, start, &running.0).await;
+        self.wait_until_due(&admin.host, start, &in_flight_guard.0).await;
         *self.sent_before.lock() = total_sent(&admin.host);
         for step in steps {
-            if !self.wait_until_due(&admin.host, start.saturating_add(step.at), &running.0).await {
+            if !self
+                .wait_until_due(&admin.host, start.saturating_add(step.at), &in_flight_guard.0)
+                .await
+            {
                 return;
             }
             let (phase, admin, guard) =
-                (Arc::clone(&self), Arc::clone(&admin), InFlight::new(&running.0));
+                (Arc::clone(&self), Arc::clone(&admin), InFlight::new(&in_flight_guard.0));
             task::spawn(async move {
                 if step.is_read {
                     phase.read(&admin, step).await
                 } else {
                     phase.write(&admin, step).await
                 }
-                phase.pending.fetch_sub(1, Ordering::SeqCst);
+                phase.unfinished_steps.fetch_sub(1, Ordering::SeqCst);
                 drop(guard);
             });
         }
@@ -223,14 +226,16 @@ impl Phase {
     /// Issues a write. It is recorded as acknowledged only if it succeeds and gets the required copies.
     async fn write(&self, admin: &Admin, step: Step) {
         let (key, value) =
-            (self.keys.name(step.key), value(self.seed, step.write, self.value_bytes));
+            (self.keys.name(step.key), value_of_write(self.seed, step.write, self.value_bytes));
         self.records.lock().issued.push((step.write, admin.host.uptime()));
         let set = Operation::set(&key[..], &value[..], Expiry::None);
         let outcome = execute(admin, self.keys.database, set).await;
-        let (copies, deadline) = (self.copies.unwrap_or(0), Some(Instant::now() + COPIES_TIME));
+        let (required_copies, deadline) =
+            (self.required_copies.unwrap_or(0), Some(Instant::now() + COPIES_TIME));
         if let Some(written) = outcome.written.last().copied()
-            && (copies == 0
-                || admin.requests.wait_copies(&outcome.written, copies, deadline).await >= copies)
+            && (required_copies == 0
+                || admin.requests.wait_copies(&outcome.written, required_copies, deadline).await
+                    >= required_copies)
         {
             self.records.lock().acked.push((step.write, written.stamp, admin.host.uptime()));
             let probe_write =
@@ -245,7 +250,8 @@ impl Phase {
         let get = Operation::Text(Text::Get(Argument(&key)));
         let client = Client { accepts_stale: step.is_local, ..Client::default() };
         // The first bytes of a value identify the write that made it.
-        let expected_head = || value(self.seed, step.write, self.value_bytes.min(VALUE_HEAD_BYTES));
+        let expected_head =
+            || value_of_write(self.seed, step.write, self.value_bytes.min(VALUE_HEAD_BYTES));
         let is_stale = match execute_as(admin, client, self.keys.database, get).await.answer {
             Ok(Answer::Bulk(found)) => !found.starts_with(&expected_head()),
             Ok(Answer::Nil) => true,
@@ -261,14 +267,14 @@ impl Phase {
 
     /// Returns the number and arrival time of each of `writes` whose shard this node serves. The time is `None` if the
     /// write has not arrived.
-    pub(super) fn received(
+    pub(super) fn arrival_times(
         &self,
         admin: &Admin,
         writes: &[ProbeWrite],
     ) -> Vec<(usize, Option<Duration>)> {
         let shards: Vec<_> = admin.requests.router.serving().iter().map(|it| it.id).collect();
         let mut receipts = self.receipts.lock();
-        let arrival_time = receipts.times();
+        let arrival_time = receipts.arrival_lookup();
         let served = writes.iter().filter(|it| shards.contains(&it.shard));
         served.map(|it| (it.write, arrival_time(it.shard, it.dot))).collect()
     }
@@ -276,27 +282,27 @@ impl Phase {
     /// Reports the unfinished steps, the traffic since the start, and for each served shard a hash of its probe keys'
     /// stamps. Replicas with equal hashes have converged.
     pub(super) fn progress(&self, admin: &Admin) -> Progress {
-        let pending = self.pending.load(Ordering::SeqCst);
+        let unfinished_steps = self.unfinished_steps.load(Ordering::SeqCst);
         let (stamps, (messages_before, bytes_before)) =
             (self.stamps(admin), *self.sent_before.lock());
         let (messages, bytes) = total_sent(&admin.host);
         let key_shards: Vec<_> =
-            self.keys.all().map(|key| admin.host.shards().shard_of(&key)).collect();
+            self.keys.all().map(|key| admin.host.effective_layout().shard_of(&key)).collect();
         let hash_stamps = |replica: &Replica| {
             let in_shard =
                 stamps.iter().zip(&key_shards).filter(|(_, shard)| **shard == replica.id);
             let encoded = rmp_serde::to_vec(&in_shard.map(|(stamp, _)| stamp).collect::<Vec<_>>());
             XxHash3_64::oneshot(&encoded.expect("stamps can be encoded"))
         };
-        // `is_placed` means a data replica of a partitioned cluster. Those get one hash each in `shards`. The single
+        // `is_data_shard` means a data replica of a partitioned cluster. Those get one hash each in `shards`. The single
         // replica of an unpartitioned cluster gets its hash in `state`.
-        let (placed, unpartitioned): (Vec<_>, _) =
-            admin.requests.router.serving().into_iter().partition(|it| it.is_placed);
+        let (data_shards, unpartitioned): (Vec<_>, _) =
+            admin.requests.router.serving().into_iter().partition(|it| it.is_data_shard);
         Progress {
-            pending,
+            pending: unfinished_steps,
             state: unpartitioned.first().map_or(0, |replica| hash_stamps(replica)),
             sent: (messages - messages_before, bytes - bytes_before),
-            shards: placed.iter().map(|replica| (replica.id, hash_stamps(replica))).collect(),
+            shards: data_shards.iter().map(|replica| (replica.id, hash_stamps(replica))).collect(),
         }
     }
 
@@ -310,10 +316,10 @@ impl Phase {
             ShardRecords { shard: replica.id, summary, arrivals }
         };
         let replicas = admin.requests.router.serving().into_iter();
-        // The report needs a replica's records only if the cluster is partitioned (`is_placed`), or if the plan has a
+        // The report needs a replica's records only if the cluster is partitioned (`is_data_shard`), or if the plan has a
         // `variation` (`copies` is `Some`).
         let shards = replicas
-            .filter(|it| it.is_placed || self.copies.is_some())
+            .filter(|it| it.is_data_shard || self.required_copies.is_some())
             .map(shard_records)
             .collect();
         let (stamps, summary) = (self.stamps(admin), admin.replicas.home.lock().shard().summary());
@@ -324,7 +330,7 @@ impl Phase {
     /// Returns the current stamp of each probe key at this node, or `None` if the node has no cell for it.
     fn stamps(&self, admin: &Admin) -> Vec<Option<Stamp>> {
         let stamp = |name: Vec<u8>| {
-            let key = self.keys.database.stored(&name);
+            let key = self.keys.database.stored_key(&name);
             admin.replicas.of_key(&name)?.read(&key, |reader, _| Some(reader.stamp(&key)?.0))
         };
         self.keys.all().map(stamp).collect()
@@ -336,15 +342,18 @@ impl Recording for Phase {
     fn event(&self, now: Time, event: &Event) {
         match event {
             Event::Visible { key, stamp, .. } => {
-                let seen = &mut self.records.lock().seen;
-                let key = self.keys.number_of(key).filter(|_| seen.len() < OPERATIONS_MAX);
-                seen.extend(key.map(|key| (key, *stamp, now.since(Time::START))));
+                let became_visible = &mut self.records.lock().seen;
+                let key_number =
+                    self.keys.number_of(key).filter(|_| became_visible.len() < OPERATIONS_MAX);
+                became_visible.extend(
+                    key_number.map(|key_number| (key_number, *stamp, now.since(Time::START))),
+                );
             }
             Event::Conflict(conflict) => {
                 let losers = &mut self.writes.lock().losers;
-                let key =
+                let key_number =
                     self.keys.number_of(&conflict.key).filter(|_| losers.len() < OPERATIONS_MAX);
-                losers.extend(key.map(|key| (key, conflict.loser)));
+                losers.extend(key_number.map(|key_number| (key_number, conflict.loser)));
             }
             _ => {}
         }

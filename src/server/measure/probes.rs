@@ -60,7 +60,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// After this long without a command, a node checks whether the session may be running without it; see
-/// `Session::pause`. A short sleep that lasts this long shows that the process was suspended.
+/// `Session::sleep_and_check_isolation`. A short sleep that lasts this long shows that the process was suspended.
 const SILENCE_TIME: Duration = LEASE.checked_div(5).expect("the divisor is not zero");
 
 /// Keys per DEL: about a millisecond in the shard.
@@ -81,11 +81,11 @@ struct Session {
     database: Database,
     terms: SessionTerms,
     /// When the lease ends at this node. `None` once it has ended, after which it cannot be renewed.
-    expires: Mutex<Option<Instant>>,
+    lease_ends_at: Mutex<Option<Instant>>,
     /// The last time at which the session may have been running: when this node got a command, or was suspended or cut
     /// off and so could not tell. Cleanup waits until this is `LEASE` ago. `None` once the session is known to be over,
     /// so that cleanup need not wait.
-    last_active: Mutex<Option<Instant>>,
+    last_active_at: Mutex<Option<Instant>>,
     /// How many of the session's commands and operations are running. Cleanup waits for zero.
     in_flight: Arc<AtomicUsize>,
     /// Whether someone else has switched the mode during the session. Cleanup must then not switch back.
@@ -124,17 +124,20 @@ impl Probes {
         let session =
             || self.session.lock().clone().filter(|it| it.id == id).ok_or(Refusal::NoSession);
         // Renews the lease, and returns the current phase.
-        let phase = || session()?.renew().and(self.phase.lock().clone().ok_or(Refusal::NoSession));
+        let renew_and_get_phase =
+            || session()?.renew().and(self.phase.lock().clone().ok_or(Refusal::NoSession));
         match command {
             Command::Describe => return Ok(Outcome::Described(describe(admin).await)),
-            Command::Poll => return Ok(Outcome::Progress(phase()?.progress(admin))),
-            Command::Collect => return Ok(Outcome::Records(Box::new(phase()?.collect(admin)))),
+            Command::Poll => return Ok(Outcome::Progress(renew_and_get_phase()?.progress(admin))),
+            Command::Collect => {
+                return Ok(Outcome::Records(Box::new(renew_and_get_phase()?.collect(admin))));
+            }
             // The cluster's wire level.
             Command::Level => return Ok(Outcome::Level(home.lock().shard().wire_level())),
-            Command::Syncs => return Ok(Outcome::Syncs(syncs(home))),
-            Command::Writes => return Ok(Outcome::Writes(phase()?.writes())),
+            Command::Syncs => return Ok(Outcome::Syncs(sync_statistics(home))),
+            Command::Writes => return Ok(Outcome::Writes(renew_and_get_phase()?.writes())),
             Command::Received(writes) => {
-                return Ok(Outcome::Received(phase()?.received(admin, &writes)));
+                return Ok(Outcome::Received(renew_and_get_phase()?.arrival_times(admin, &writes)));
             }
             // `Open` is for clusters below wire level 26, which have no hidden database.
             Command::Open(terms) => self.open(id, Database::DEFAULT, terms).await?,
@@ -158,14 +161,18 @@ impl Probes {
                 let (spreading, variation) = (plan.spreading, plan.variation.clone());
                 self.replace_phase(Some(Arc::new(Phase::new(session()?.keys(), plan)?)));
                 let trace = true;
-                retune(admin, spreading, &variation.unwrap_or_default(), trace);
+                apply_gossip_settings(admin, spreading, &variation.unwrap_or_default(), trace);
             }
-            Command::Start(start) => {
-                drop(task::spawn(phase()?.run(Arc::clone(admin), start, session()?.renew()?)))
-            }
+            Command::Start(start) => drop(task::spawn(renew_and_get_phase()?.run(
+                Arc::clone(admin),
+                start,
+                session()?.renew()?,
+            ))),
             Command::Close => session()?.close(),
             // The latencies of the phase's reads.
-            Command::Waits => return Ok(Outcome::Waits(phase()?.read_latencies.lock().clone())),
+            Command::Waits => {
+                return Ok(Outcome::Waits(renew_and_get_phase()?.read_latencies.lock().clone()));
+            }
             // The wire level of each link, and this node's highest.
             Command::Levels => {
                 let mut levels = links::levels(&admin.host);
@@ -184,7 +191,7 @@ impl Probes {
             Command::Reserve(time) => {
                 self.reservation.reserve(id, time)?;
                 // The test will load the network. Keep the resulting delays out of the round-trip estimates.
-                admin.host.transfers.expect_load(admin.host.now() + time.min(LEASE));
+                admin.host.transfers.assume_load_until(admin.host.now() + time.min(LEASE));
             }
             Command::Ping { peers, count, pause } => {
                 return links::ping(&admin.host, &peers, count, pause).await;
@@ -234,13 +241,14 @@ impl Probes {
         } else if terms.keys > OPERATIONS_MAX {
             return Err(Refusal::OutOfBounds);
         }
-        let (expires, coordinator) = (Mutex::new(Some(Instant::now() + LEASE)), terms.coordinator);
+        let (lease_ends_at, coordinator) =
+            (Mutex::new(Some(Instant::now() + LEASE)), terms.coordinator);
         let session = Arc::new(Session {
             id,
             database,
             terms,
-            expires,
-            last_active: Mutex::new(Some(Instant::now())),
+            lease_ends_at,
+            last_active_at: Mutex::new(Some(Instant::now())),
             in_flight: Arc::default(),
             leaves_mode_as_is: AtomicBool::new(false),
         });
@@ -248,7 +256,9 @@ impl Probes {
         log::info!("a comparison is attached");
         log::debug!("comparison {id:016x} runs through {coordinator:?}");
         let weak = Arc::downgrade(self);
-        task::spawn(Arc::clone(&session).supervise(weak, coordinator == self.admin.host.id));
+        task::spawn(
+            Arc::clone(&session).clean_up_after_lease(weak, coordinator == self.admin.host.id),
+        );
         Ok(session)
     }
 
@@ -285,19 +295,19 @@ impl Session {
     /// Extends the lease, or fails if it has ended. Cleanup does not start until the returned guard is dropped.
     fn renew(&self) -> Result<InFlight, Refusal> {
         self.mark_active();
-        let mut expires = self.expires.lock();
-        *expires.as_mut().ok_or(Refusal::NoSession)? = Instant::now() + LEASE;
+        let mut lease_ends_at = self.lease_ends_at.lock();
+        *lease_ends_at.as_mut().ok_or(Refusal::NoSession)? = Instant::now() + LEASE;
         Ok(InFlight::new(&self.in_flight))
     }
 
     fn mark_active(&self) {
-        self.last_active.lock().iter_mut().for_each(|at| *at = Instant::now());
+        self.last_active_at.lock().iter_mut().for_each(|at| *at = Instant::now());
     }
 
     /// Ends the lease, and lets the cleanup begin without asking the peers.
     fn close(&self) {
-        *self.expires.lock() = None;
-        *self.last_active.lock() = None;
+        *self.lease_ends_at.lock() = None;
+        *self.last_active_at.lock() = None;
     }
 
     /// Whether the session could be running without this node's knowledge: this node sees the coordinator as down, and
@@ -313,8 +323,8 @@ impl Session {
     /// Whether the session was closed, or has been inactive here for `LEASE` and no linked peer reports a running
     /// lease.
     async fn has_ended_everywhere(&self, admin: &Admin) -> bool {
-        let Some(last_active) = *self.last_active.lock() else { return true };
-        if last_active.elapsed() < LEASE {
+        let Some(last_active_at) = *self.last_active_at.lock() else { return true };
+        if last_active_at.elapsed() < LEASE {
             return false;
         }
         // `Command::Check` needs wire level 28.
@@ -330,10 +340,10 @@ impl Session {
     /// Sleeps for `time`, and then checks whether the session may be running without this node. That is so if it has
     /// been inactive here for `SILENCE_TIME`, and this node was suspended or is cut off. The session is then marked as
     /// active, which postpones the cleanup by another `LEASE`.
-    async fn pause(&self, probes: &Weak<Probes>, time: Duration) {
+    async fn sleep_and_check_isolation(&self, probes: &Weak<Probes>, time: Duration) {
         let began = Instant::now();
         task::sleep(time).await;
-        let is_silent = self.last_active.lock().is_some_and(|at| at.elapsed() > SILENCE_TIME);
+        let is_silent = self.last_active_at.lock().is_some_and(|at| at.elapsed() > SILENCE_TIME);
         let was_suspended = || began.elapsed() > SILENCE_TIME;
         let is_cut_off = |probes: Arc<Probes>| {
             // `net` is unset until the node's socket is bound.
@@ -346,19 +356,19 @@ impl Session {
 
     /// Whether the lease has ended at this node. A lease that is found expired can no longer be renewed.
     fn has_ended_here(&self) -> bool {
-        let mut expires = self.expires.lock();
-        expires.take_if(|at| *at <= Instant::now());
-        expires.is_none()
+        let mut lease_ends_at = self.lease_ends_at.lock();
+        lease_ends_at.take_if(|at| *at <= Instant::now());
+        lease_ends_at.is_none()
     }
 
     /// Waits for the end of the lease, and restores the node's settings. Then tries to undo the session's changes to
     /// the cluster, until that succeeds or the node stops.
-    async fn supervise(self: Arc<Self>, probes: Weak<Probes>, is_coordinator: bool) {
+    async fn clean_up_after_lease(self: Arc<Self>, probes: Weak<Probes>, is_coordinator: bool) {
         while !self.has_ended_here() {
-            self.pause(&probes, CHECK_INTERVAL).await;
+            self.sleep_and_check_isolation(&probes, CHECK_INTERVAL).await;
         }
         // Only the coordinator cleans up in the loop's first pass. The other nodes wait for one `RETRY_INTERVAL`.
-        let (mut may_clean_up, mut has_deleted, mut last_error) =
+        let (mut may_clean_up, mut has_deleted_keys, mut last_error) =
             (is_coordinator, false, String::new());
         let is_running = |probes: &Arc<Probes>| {
             probes.admin.host.net.get().is_some() && !probes.admin.host.is_closed()
@@ -368,10 +378,10 @@ impl Session {
             let is_idle = self.in_flight.load(Ordering::SeqCst) == 0;
             let admin = &probes.admin;
             probes.replace_phase(None);
-            retune(admin, None, &Variation::default(), admin.host.config.trace);
+            apply_gossip_settings(admin, None, &Variation::default(), admin.host.config.trace);
             let has_ended_everywhere = self.has_ended_everywhere(admin).await;
             if std::mem::replace(&mut may_clean_up, true) && is_idle && has_ended_everywhere {
-                match self.undo(admin, &mut has_deleted).await {
+                match self.undo_cluster_changes(admin, &mut has_deleted_keys).await {
                     Ok(()) => {
                         *probes.session.lock() = None;
                         return log::info!("comparison {:016x} has ended", self.id);
@@ -384,16 +394,20 @@ impl Session {
                 }
             }
             drop(probes);
-            self.pause(&weak, RETRY_INTERVAL).await;
+            self.sleep_and_check_isolation(&weak, RETRY_INTERVAL).await;
         }
     }
 
-    /// Deletes the probe keys, restores the mode, and finally deletes the marker. `has_deleted` lets a retry skip the
+    /// Deletes the probe keys, restores the mode, and finally deletes the marker. `has_deleted_keys` lets a retry skip the
     /// first step.
-    async fn undo(&self, admin: &Admin, has_deleted: &mut bool) -> Result<(), String> {
-        if !*has_deleted {
+    async fn undo_cluster_changes(
+        &self,
+        admin: &Admin,
+        has_deleted_keys: &mut bool,
+    ) -> Result<(), String> {
+        if !*has_deleted_keys {
             self.delete_keys(admin).await?;
-            *has_deleted = true;
+            *has_deleted_keys = true;
         }
         let has_own_marker = || async {
             let marker = self.read_marker(admin).await?.and_then(|value| decode_marker(&value));
@@ -406,7 +420,8 @@ impl Session {
             // Switch back only if the session's switch is still the latest. Otherwise another node has restored the
             // mode already, or an operator has chosen one since. Normally the session's switch led to `original_epoch +
             // 1`, and any later switch has raised the epoch further.
-            let last_strong = admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
+            let last_strong_epoch =
+                admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
             let is_still_switched = match original_mode {
                 // In a partitioned cluster, the epoch also rises when one shard aborts an attempt, so a higher epoch
                 // proves nothing. The marker then decides. It is deleted only after some node has restored the mode, so
@@ -420,7 +435,7 @@ impl Session {
                 // epoch, but leaves the cluster in eventual mode. So check instead that no strong epoch has begun since
                 // the original one.
                 Mode::Strong => {
-                    current.epoch > original_epoch && last_strong == Some(original_epoch)
+                    current.epoch > original_epoch && last_strong_epoch == Some(original_epoch)
                 }
                 Mode::Eventual => current.epoch.checked_sub(original_epoch) == Some(1),
             };
@@ -444,7 +459,10 @@ impl Session {
 
     async fn delete(&self, admin: &Admin, keys: Vec<Argument<'_>>) -> Result<(), String> {
         let outcome = execute(admin, self.database, Operation::Keys(Keys::Delete(keys))).await;
-        outcome.checked().map(drop).map_err(|why| format!("cannot delete the probe keys: {why}"))
+        outcome
+            .into_checked_answer()
+            .map(drop)
+            .map_err(|why| format!("cannot delete the probe keys: {why}"))
     }
 
     /// Reads the marker's value. It is `None` if the key does not exist, and empty if the key has another type.
@@ -469,27 +487,32 @@ impl Session {
         let value = msgpack::encode(&(self.id, &self.terms));
         let set = Operation::set(MARKER_KEY, &value[..], Expiry::None);
         let outcome = execute(admin, self.database, set).await;
-        outcome.checked().map(drop).map_err(|error| error.to_string())
+        outcome.into_checked_answer().map(drop).map_err(|error| error.to_string())
     }
 }
 
 /// Applies a phase's gossip settings to every data replica. Settings that the phase omits revert to the node's
 /// configuration. `spreading` is the gossip strategy and whether pushes are eager, and `variation` has the interval,
 /// the fanout and the topology. With `trace`, the shards emit the events that a phase records.
-fn retune(admin: &Admin, spreading: Option<(Strategy, bool)>, variation: &Variation, trace: bool) {
+fn apply_gossip_settings(
+    admin: &Admin,
+    spreading: Option<(Strategy, bool)>,
+    variation: &Variation,
+    trace: bool,
+) {
     let config = &admin.host.config;
     let (strategy, eager) = spreading.unwrap_or((config.strategy, config.eager));
     let (interval, fanout) =
         (variation.interval.unwrap_or(config.interval), variation.fanout.unwrap_or(config.fanout));
     for replica in admin.replicas.data() {
-        let shard = &mut replica.lock().data.shard;
-        shard.retune(Tuning { strategy, eager, interval, fanout, trace });
+        let shard = &mut replica.lock().guarded.shard;
+        shard.apply_tuning(Tuning { strategy, eager, interval, fanout, trace });
         shard.use_overlay(variation.overlay.as_ref().unwrap_or(&admin.host.overlay).clone());
     }
 }
 
 /// Returns the sync statistics of the journal, which all replicas of a node share.
-fn syncs(home: &Replica) -> Syncs {
+fn sync_statistics(home: &Replica) -> Syncs {
     let Some(durable) = &home.durable else { return Syncs::default() };
     let (count, time) = durable.journal.syncs();
     Syncs { count, time, is_always: durable.durability == Durability::Always }
@@ -502,7 +525,7 @@ fn decode_marker(marker: &[u8]) -> Option<(u64, SessionTerms)> {
 /// Looks for a marker in a replica's local data. Returns its database, and the session's id and parameters.
 fn stored_marker(replica: &Replica) -> Option<(Database, (u64, SessionTerms))> {
     [Database::PROBES, Database::DEFAULT].into_iter().find_map(|database| {
-        let key = database.stored(MARKER_KEY);
+        let key = database.stored_key(MARKER_KEY);
         let marker = replica
             .read(&key, |reader, _| reader.string(&key, wall(), |value| decode_marker(value?)))?;
         Some((database, marker))
@@ -511,7 +534,7 @@ fn stored_marker(replica: &Replica) -> Option<(Database, (u64, SessionTerms))> {
 
 /// Returns this node's settings and its view of the cluster.
 async fn describe(admin: &Admin) -> Description {
-    let unready = ready::unready(admin).await;
+    let unready = ready::unready_reason(admin).await;
     let members = admin.members.list().into_iter();
     let members = members
         .filter(|member| matches!(member.state, MemberState::Up | MemberState::Down))

@@ -21,7 +21,7 @@ pub(super) fn capture(admin: &Admin) -> Snapshot {
     convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_25);
     let data =
         if host.layout.is_some() { sum_data_replicas(replicas) } else { capture_replica(home) };
-    let (uptime, writes_refused) = (host.uptime(), home.refuses_growth());
+    let (uptime, writes_refused) = (host.uptime(), home.growth_refusal());
     // `data.waits` names the members that a switch or the start of strong mode waits for. Without those, report any
     // other reason why requests wait. Do that only from wire level 24, because older dashboards attribute every wait to
     // strong mode.

@@ -45,7 +45,7 @@ impl Parts {
             layout: host.layout,
             second_secret,
             membership,
-            merges: options.merge,
+            accepts_any_cluster: options.merge,
         };
         let net = Net::open(link_config, policy, options.allow_faults, Arc::new(handler))?;
         for peer in &config.peers {
@@ -57,7 +57,7 @@ impl Parts {
         // Allow links that are relayed through a third member. Not under emulation: an experiment must have only the
         // links of its profile.
         if config.emulation.is_none() {
-            net.relay();
+            net.start_relaying();
         }
         // This cannot fail, because nothing else sets `host.net`.
         let _ = host.net.set(net);
@@ -82,7 +82,7 @@ impl Parts {
                 host.on_link_up(net, peer, round_trip);
                 replicas.home.handle(Input::PeerUp(peer, round_trip));
                 requests.router.on_link_change(peer, Some(round_trip));
-                host.detector.linked(net, host.now(), peer, &name);
+                host.detector.on_link_up(net, host.now(), peer, &name);
                 host.addresses.introduce(host, net, peer);
             }
             NetEvent::Down { peer, .. } => {
@@ -91,10 +91,10 @@ impl Parts {
                 requests.router.on_link_change(peer, None);
                 host.addresses.unlinked(peer);
                 host.in_flight.unlinked(peer);
-                host.detector.unlinked(net, host.now(), peer);
+                host.detector.on_link_down(net, host.now(), peer);
             }
             NetEvent::Frame { peer, lane: Lane::Datagram, bytes } => {
-                host.detector.datagram(net, host.now(), peer, &bytes);
+                host.detector.on_datagram(net, host.now(), peer, &bytes);
             }
             NetEvent::Frame { peer, lane: Lane::Exchange { id: calls::EXCHANGE, .. }, bytes } => {
                 // The host handles calls and responses itself. It returns only the messages with which replicas measure
@@ -124,11 +124,11 @@ impl Parts {
     }
 
     /// Carries out what a frame of a large-value transfer has caused: sends packets, delivers the messages that are now
-    /// complete (`restore` reassembles one), and wakes a shard that waited for the transfer.
+    /// complete (`into_encoded` reassembles one), and wakes a shard that waited for the transfer.
     fn apply_transfer_actions(
         self: &Arc<Self>,
         net: &Net,
-        Actions { send, arrived, wake }: Actions,
+        Actions { send, arrived, shard_to_wake: wake }: Actions,
     ) {
         let Admin { host, replicas, .. } = &*self.admin;
         host.send_packets(send);
@@ -137,10 +137,10 @@ impl Parts {
             // A log message is never offloaded to a background thread. Later ones would overtake it, so the voter would
             // see a missing slot and request it again.
             if message.kind == Kind::Log || bytes <= offload::LARGE_BYTES {
-                self.receive(net, from, &message.restore());
+                self.receive(net, from, &message.into_encoded());
             } else {
                 let (parts, net) = (Arc::clone(self), net.clone());
-                host.offload(bytes, move |_| parts.receive(&net, from, &message.restore()));
+                host.offload(bytes, move |_| parts.receive(&net, from, &message.into_encoded()));
             }
         }
         if let Some(replica) = wake.and_then(|shard| replicas.get(shard)) {
@@ -165,7 +165,7 @@ impl Parts {
                 (Some(replica), _) => replica.receive(peer, envelope),
                 // The shard exists, but its replica here has just been deleted or is about to be created. Drop the
                 // message silently.
-                (None, shard) if usize::from(shard) < host.shards().shards() => {}
+                (None, shard) if usize::from(shard) < host.effective_layout().shards() => {}
                 (None, shard) => {
                     host.drop_frame(peer, format_args!("this node does not hold shard {shard}"));
                 }
@@ -192,8 +192,12 @@ impl Parts {
                 Response::Recovery(survey::serve(&*admin.requests.router, request).await)
             }
             Request::Listeners(request) => Response::Listeners(self.redis.serve(request).await),
-            Request::Changes(request) => Response::Changes(self.leases.serve_0_5(admin, request)),
-            Request::Feed(id, request) => Response::Feed(self.leases.serve(admin, id, request)),
+            Request::Changes(request) => {
+                Response::Changes(self.feed_leases.serve_0_5(admin, request))
+            }
+            Request::Feed(id, request) => {
+                Response::Feed(self.feed_leases.serve(admin, id, request))
+            }
             Request::Scripts(message) => Response::Scripts(self.redis.scripts.receive(message)),
         }
     }

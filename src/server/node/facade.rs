@@ -131,7 +131,7 @@ impl Node {
     /// A partitioned node's readiness depends on its own replicas. After a start it also waits until missing copies are
     /// restored.
     pub async fn unready(&self) -> Option<String> {
-        ready::unready(self.admin()).await
+        ready::unready_reason(self.admin()).await
     }
 
     /// Whether this node is catching up with a peer that is far ahead, or resyncing.
@@ -148,12 +148,12 @@ impl Node {
     /// Waits until this node halts because it cannot read the replicated log, and returns the reason and the remedy. A
     /// halted node keeps its data and refuses requests. The caller should close it.
     pub async fn halted(&self) -> String {
-        ready::halted(self.replicas()).await
+        ready::wait_for_halt(self.replicas()).await
     }
 
     /// Returns why clients' writes are refused now, if they are. If disk space is merely short, deletes still work.
     pub fn refuses_writes(&self) -> Option<String> {
-        self.home().refuses_growth()
+        self.home().growth_refusal()
     }
 
     /// Waits until this node's writes so far are durable. Returns at once without a data directory.
@@ -161,7 +161,7 @@ impl Node {
     /// # Errors
     /// If the journal has stopped, temporarily or permanently; the error says why.
     pub async fn synced(&self) -> Result<(), Stopped> {
-        self.home().synced().await
+        self.home().sync_and_wait().await
     }
 
     /// Returns a warning about the voters or the redundancy of shards, if one applies.

@@ -83,7 +83,7 @@ fn a_deferred_reply_waits_for_the_disk() {
             // Write, and queue the outcome as the deferred reply to a request.
             home.lock().change(|shard, now, output| {
                 let outcome = shard.set(now, b"key", b"value", output).unwrap();
-                shard.answered().push((answers.token(), outcome));
+                shard.completed_outcomes().push((answers.token(), outcome));
             });
             let (reply, durable) = receiver.recv().unwrap();
             assert!(matches!(reply, Reply::Operated { written: Some(_), .. }));
@@ -215,7 +215,7 @@ fn a_voter_with_a_stalled_disk_bounds_its_queue_and_catches_up() {
             let (key, value) = (Argument(b"k"), Argument(value));
             let set =
                 Text::Set { key, value, expiry: Expiry::None, when: When::Always, get: false };
-            node.requests().execute(Operation::Text(set)).await.checked().is_ok()
+            node.requests().execute(Operation::Text(set)).await.into_checked_answer().is_ok()
         };
         let deadline = Instant::now() + Duration::from_secs(120);
         for node in &nodes {

@@ -30,7 +30,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::message::{Decline, Message};
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::replica::{Event, ReplicaDisposition};
-use crate::protocol::cluster::route::{Route, Routed};
+use crate::protocol::cluster::route::{Route, RouteOutput};
 use crate::protocol::cluster::table::{Role, StoredTable};
 use crate::protocol::cluster::template::Template;
 use crate::protocol::id::{NodeId, ShardId};
@@ -56,7 +56,7 @@ pub(crate) struct Partition {
     /// Decides which replicas to create or delete, and which edits of the table to propose.
     pub(super) agent: Mutex<NodeAgent>,
     /// The placement table that the routes currently use.
-    pub(super) stored: RwLock<Arc<StoredTable>>,
+    pub(super) current_table: RwLock<Arc<StoredTable>>,
     /// Whether all shards are in eventual mode. It is copied from the table, so that `mode` takes no lock.
     pub(super) is_eventual: AtomicBool,
     /// Triggers the next *pass* early. A pass is the periodic job that makes this node's replicas match the table.
@@ -68,13 +68,13 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    /// Creates a router that has no table yet. `flag` is the mode that the node asks for with `--consistency`.
+    /// Creates a router that has no table yet. `requested_mode` is the mode that the node asks for with `--consistency`.
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
         template: Template,
-        flag: Option<Mode>,
+        requested_mode: Option<Mode>,
     ) -> Arc<Self> {
-        let (host, layout) = (&replicas.home.host, replicas.home.host.shards());
+        let (host, layout) = (&replicas.home.host, replicas.home.host.effective_layout());
         let route =
             |shard| Mutex::new(Route::new(host.id, shard, fastrand::u32(..), &host.transfers));
         Arc::new_cyclic(|this| Self {
@@ -84,8 +84,8 @@ impl Partition {
             routes: layout.ids().map(route).collect(),
             links: Mutex::default(),
             unsent: Mutex::default(),
-            agent: Mutex::new(NodeAgent::new(host.id, layout, flag, fastrand::u64(..))),
-            stored: RwLock::default(),
+            agent: Mutex::new(NodeAgent::new(host.id, layout, requested_mode, fastrand::u64(..))),
+            current_table: RwLock::default(),
             is_eventual: AtomicBool::new(false),
             pass_requested: Signal::new(),
             template,
@@ -95,8 +95,8 @@ impl Partition {
 
     /// Returns this node's view of the cluster.
     pub(crate) fn overview(&self) -> Overview {
-        let (stored, flag) = (self.table(), self.host.config.consistency);
-        Overview::of(self.replicas.home.lock().shard(), stored, self.layout, flag)
+        let (stored, configured_mode) = (self.table(), self.host.config.consistency);
+        Overview::of(self.replicas.home.lock().shard(), stored, self.layout, configured_mode)
     }
 
     /// Sends tasks to their shards' routes. Local replicas execute their batches before this returns, unless they are
@@ -119,9 +119,9 @@ impl Partition {
     /// Tells a shard's route of a write that a client made directly at the local replica. The route may later switch to
     /// another replica. That replica must have this write before it answers, so that this node's clients still read
     /// their own writes.
-    pub(crate) fn wrote_directly(&self, written: Written) {
+    pub(crate) fn record_direct_write(&self, written: Written) {
         let mut route = self.routes[usize::from(written.shard.0)].lock();
-        route.wrote_directly(self.host.now(), (written.stamp, written.dot));
+        route.record_direct_write(self.host.now(), (written.stamp, written.dot));
     }
 
     /// Handles a routing message without blocking.
@@ -133,17 +133,17 @@ impl Partition {
     fn with_route(
         &self,
         shard: ShardId,
-        change: impl FnOnce(&mut Route<CallWaiter>, &mut Routed<CallWaiter>),
+        change: impl FnOnce(&mut Route<CallWaiter>, &mut RouteOutput<CallWaiter>),
     ) {
         let Some(route) = self.routes.get(usize::from(shard.0)) else { return };
-        let mut out = Routed::default();
+        let mut out = RouteOutput::default();
         change(&mut route.lock(), &mut out);
         // With the cork, the listener is woken once for all replies.
         let _cork = Cork::new();
         let completed =
-            out.replies.into_iter().filter_map(|(requester, outcome)| requester.complete(outcome));
-        completed.for_each(|(token, outcome)| self.host.pending.answer(token, outcome));
-        out.send.into_iter().for_each(|it| self.send(it.to, shard, it.message));
+            out.outcomes.into_iter().filter_map(|(requester, outcome)| requester.complete(outcome));
+        completed.for_each(|(token, outcome)| self.host.pending.deliver(token, outcome));
+        out.messages.into_iter().for_each(|it| self.send(it.to, shard, it.message));
     }
 }
 
@@ -153,9 +153,11 @@ impl Outbox for Partition {
             return self.receive(to, shard, message);
         }
         let whole = Bytes::from(message.encode(shard));
-        // A message with a large value is not sent whole. `cut` splits it for `Transfers`, and only an offer is sent
+        // A message with a large value is not sent whole. `split_for_transfer` splits it for `Transfers`, and only an offer is sent
         // here, from which the receiver fetches the parts that it lacks.
-        let offer = message.cut(shard, &whole).and_then(|splitter| self.host.offer(to, splitter));
+        let offer = message
+            .split_for_transfer(shard, &whole)
+            .and_then(|splitter| self.host.offer(to, splitter));
         let frame = offer.unwrap_or(whole);
         match (self.host.send_routed(to, frame.clone()), message) {
             (Sent::Queued, _) => {}
@@ -208,7 +210,7 @@ impl Router for Partition {
     }
 
     fn fewest_replicas(&self) -> usize {
-        let (links, stored) = (self.host.net().addresses(), self.table());
+        let (links, stored) = (self.host.net().peer_addresses(), self.table());
         let is_up = |node: &NodeId| *node == self.host.id || links.contains_key(node);
         stored
             .table
@@ -226,7 +228,7 @@ impl Router for Partition {
     }
 
     fn table(&self) -> Arc<StoredTable> {
-        Arc::clone(&self.stored.read())
+        Arc::clone(&self.current_table.read())
     }
 
     fn on_link_change(&self, peer: NodeId, round_trip: Option<Duration>) {
@@ -248,7 +250,7 @@ impl Router for Partition {
     }
 
     fn register_redis(&self, address: SocketAddr) {
-        self.agent.lock().redis = Some(address);
+        self.agent.lock().redis_address = Some(address);
         self.pass_requested.notify(1);
     }
 
@@ -288,7 +290,7 @@ impl host::Host for PartitionHost<'_> {
 
     /// Passes an event to this node's data replica of `shard`. Hands the event back if there is none.
     fn deliver(&mut self, shard: ShardId, event: Event) -> Option<Event> {
-        let Some(replica) = self.0.replicas.get(shard).filter(|it| it.is_placed) else {
+        let Some(replica) = self.0.replicas.get(shard).filter(|it| it.is_data_shard) else {
             return Some(event);
         };
         replica.handle_event(event);
@@ -307,7 +309,7 @@ impl host::Host for PartitionHost<'_> {
     fn with_route(
         &mut self,
         shard: ShardId,
-        change: impl FnOnce(&mut Route<CallWaiter>, &mut Routed<CallWaiter>),
+        change: impl FnOnce(&mut Route<CallWaiter>, &mut RouteOutput<CallWaiter>),
     ) {
         self.0.with_route(shard, change);
     }

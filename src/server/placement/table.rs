@@ -29,7 +29,7 @@ use crate::protocol::strong::Refusal;
 use crate::server::config::error::StartError;
 use crate::server::config::setup::{entropy, random, shard_config};
 use crate::server::replica::advice::display_name;
-use crate::server::replica::placed::Placed;
+use crate::server::replica::placed::DataShardState;
 use crate::server::replica::{Guarded, Replica};
 
 /// How long an operator's edit is retried while it conflicts with the nodes' own edits.
@@ -62,7 +62,7 @@ impl Partition {
         let control = self.replicas.home.lock();
         let mut agent = self.agent.lock();
         agent.observe(self.host.now(), control.shard());
-        let stored = Arc::clone(agent.stored());
+        let stored = Arc::clone(agent.stored_table());
         drop((agent, control));
         self.publish(stored);
         task::spawn(reconcile_periodically(self.this.clone()));
@@ -77,30 +77,32 @@ impl Partition {
         let (control, deadline) = (&self.replicas.home, Instant::now() + EDIT_TIME);
         // The last attempt whose outcome is unknown, because its voter failed before it answered. A compare-and-set is
         // safe to repeat, so keep trying. If the attempt then shows up in the table, return its result.
-        let mut in_doubt = None;
+        let mut unconfirmed_attempt = None;
         while Instant::now() < deadline {
             let stored = StoredTable::read(control.lock().shard());
             if let Some(stored) = stored {
                 if let Some((result, _)) =
-                    in_doubt.take_if(|(_, proposal)| stored.is_result_of(proposal))
+                    unconfirmed_attempt.take_if(|(_, proposal)| stored.is_result_of(proposal))
                 {
                     return Ok((result, stored.table.version));
                 }
                 let mut draft = stored.table.clone();
                 let result = edit(&mut draft);
-                let proposal = stored.replace(draft);
+                let proposal = stored.propose(draft);
                 let outcome = control.execute(proposal.operation()).await;
                 match outcome.answer {
                     _ if Proposal::is_committed(&outcome) => return Ok((result, proposal.version)),
                     // Another edit came first, or the log is busy.
                     Ok(_) | Err(Failure::Refused(Refusal::Busy)) => {}
-                    Err(Failure::Refused(Refusal::Unknown)) => in_doubt = Some((result, proposal)),
+                    Err(Failure::Refused(Refusal::Unknown)) => {
+                        unconfirmed_attempt = Some((result, proposal))
+                    }
                     Err(_) => break,
                 }
             }
             Timer::after(PASS_INTERVAL_MIN).await;
         }
-        Err(if in_doubt.is_some() { TableError::Unknown } else { TableError::NoQuorum })
+        Err(if unconfirmed_attempt.is_some() { TableError::Unknown } else { TableError::NoQuorum })
     }
 
     /// Creates an empty replica of a shard, and starts it.
@@ -117,14 +119,15 @@ impl Partition {
         self.template.launch(self.host.now(), &mut shard, entropy()?, &mut output);
         // Keep `links` locked until the replica is in the list, so that it misses no change of a link.
         let links = self.links.lock();
-        let placed = Placed::new(self.template.agent(&links, random()?), self.this.clone());
-        Ok(self.replicas.insert(Guarded { shard, output, placed: Some(placed) }))
+        let data_shard =
+            DataShardState::new(self.template.agent(&links, random()?), self.this.clone());
+        Ok(self.replicas.insert(Guarded { shard, output, data_shard: Some(data_shard) }))
     }
 
     /// Reconciles this node's replicas with the table once. Returns the edit to propose, if any.
     fn run_pass(&self) -> Option<Proposal> {
         let (now, control) = (self.host.now(), self.replicas.home.lock());
-        let pass = self.agent.lock().begin(now, control.shard());
+        let pass = self.agent.lock().begin_pass(now, control.shard());
         drop(control);
         let draft = host::follow_table(&mut PartitionHost(self), pass);
         self.agent.lock().propose(now, draft, &PartitionHost(self).replica_shards())
@@ -135,16 +138,19 @@ impl Partition {
         let is_eventual =
             !stored.table.shards.is_empty() && stored.table.settled_mode() == Some(Mode::Eventual);
         self.is_eventual.store(is_eventual, Ordering::Relaxed);
-        let before = std::mem::replace(&mut *self.stored.write(), Arc::clone(&stored));
+        let before = std::mem::replace(&mut *self.current_table.write(), Arc::clone(&stored));
         host::update_routes(&mut PartitionHost(self), &stored.table, &self.links.lock());
         self.log_change(&before.table, &stored.table);
     }
 
     fn log_change(&self, before: &Table, table: &Table) {
-        let (me, wanted) = (self.host.id, self.layout.replicas());
-        let is_forming = table.shards.is_empty() && table.nodes.len() < wanted;
+        let (me, nodes_needed) = (self.host.id, self.layout.replicas());
+        let is_forming = table.shards.is_empty() && table.nodes.len() < nodes_needed;
         if is_forming && table.nodes.len() != before.nodes.len() {
-            log::info!("forming the cluster: {} of {wanted} nodes are here", table.nodes.len());
+            log::info!(
+                "forming the cluster: {} of {nodes_needed} nodes are here",
+                table.nodes.len()
+            );
         }
         for (shard, placement) in table.placements() {
             // `is_open` means that a shard has begun to take requests. It becomes false again only when the shard is
@@ -223,9 +229,9 @@ async fn reconcile_periodically(weak: Weak<Partition>) {
             task::spawn(propose(Arc::clone(&partition), proposal));
         }
         let has_waiting_requests = partition.tick_routes();
-        let interval = partition.agent.lock().interval(has_waiting_requests);
+        let interval = partition.agent.lock().pass_interval(has_waiting_requests);
         drop(partition);
-        // Sleep for `interval` or until a pass is requested, but at least for `PASS_INTERVAL_MIN`.
+        // Sleep for `pass_interval` or until a pass is requested, but at least for `PASS_INTERVAL_MIN`.
         let earliest = Alarm::new(Instant::now() + PASS_INTERVAL_MIN);
         future::or(pass_requested, tick(interval)).await;
         earliest.await;

@@ -29,10 +29,10 @@ use crate::server::rpc::redis::{Request, Response};
 use crate::task;
 
 /// How many peers are asked for their listeners at a time, so that a large cluster forms undisturbed.
-const QUERIES_MAX: usize = 4;
+const CONCURRENT_QUERIES_MAX: usize = 4;
 
 /// How many times a peer is asked while its link stays up. Its listener may open after the link does, or never.
-const TRIES_MAX: u8 = 8;
+const QUERIES_PER_LINK_MAX: u8 = 8;
 
 /// How long `recent_listeners` still lists a peer after its link went down.
 const RECENT_TIME: Duration = Duration::from_secs(2);
@@ -53,22 +53,22 @@ pub(super) struct KnownListeners {
     /// When absent peers were last probed.
     probed_at: async_lock::Mutex<Option<Instant>>,
     /// When each peer's Redis port last refused a connection.
-    refused: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
-    /// The result of the last `check_shards`.
+    refused_at: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
+    /// The result of the last `update_sends_clients_away`.
     sends_clients_away: AtomicBool,
 }
 
 #[derive(Default)]
 struct KnownPeer {
-    listener: Listener,
+    listener: ListenerAddress,
     /// When the peer was last seen with a link.
     linked_at: Option<Instant>,
     /// How many times the peer was asked on its current link.
-    tries: u8,
+    query_count: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum Listener {
+enum ListenerAddress {
     #[default]
     Unknown,
     /// The peer has no listener, or one that only its own machine can reach.
@@ -88,7 +88,7 @@ impl Redis {
         if is_strong && self.host.layout.is_none() {
             return !self.admin.replicas.home.lock().shard().reaches_voters();
         }
-        let links = self.host.net().addresses();
+        let links = self.host.net().peer_addresses();
         let mut absent = self.active_members();
         absent.retain(|node| *node != self.host.id && !links.contains_key(node));
         let is_majority = |nodes: &BTreeSet<NodeId>| {
@@ -98,24 +98,24 @@ impl Redis {
         if !is_absent_majority || is_strong {
             return is_absent_majority;
         }
-        let known = &self.known_listeners;
-        let maybe_alive = &absent - &known.probe_for_refusals(&absent).await;
-        maybe_alive.iter().any(|node| known.listener(*node) != Listener::Private)
+        let known_listeners = &self.known_listeners;
+        let maybe_alive = &absent - &known_listeners.probe_for_refusals(&absent).await;
+        maybe_alive.iter().any(|node| known_listeners.listener(*node) != ListenerAddress::Private)
             && is_majority(&maybe_alive)
     }
 
     /// Records whether cluster clients should move to another node, because this one is cut off and cannot serve every
     /// shard.
-    pub(crate) async fn check_shards(&self) {
-        let (stored, layout) = (self.admin.requests.router.table(), self.host.shards());
-        let up = self.host.net().addresses().into_keys().chain([self.host.id]).collect();
+    pub(crate) async fn update_sends_clients_away(&self) {
+        let (stored, layout) = (self.admin.requests.router.table(), self.host.effective_layout());
+        let up = self.host.net().peer_addresses().into_keys().chain([self.host.id]).collect();
         let serves_all =
             stored.table.shards.iter().all(|it| it.is_served_by(&up, stored.table.mode, layout));
         let should_send_away = !serves_all && self.is_cut_off().await;
         self.known_listeners.sends_clients_away.store(should_send_away, Ordering::Relaxed);
     }
 
-    /// The result of the last [`Self::check_shards`].
+    /// The result of the last [`Self::update_sends_clients_away`].
     pub(super) fn sends_clients_away(&self) -> bool {
         self.known_listeners.sends_clients_away.load(Ordering::Relaxed)
     }
@@ -128,7 +128,7 @@ impl Redis {
         let outcome = diagnosis::explain(&self.admin, outcome);
         match &outcome.answer {
             Err(why) if lacks_quorum && self.sends_clients_away() => {
-                Outcome::failed(Failure::Reported(format!("CLUSTERDOWN {why}")))
+                Outcome::failed(Failure::Text(format!("CLUSTERDOWN {why}")))
             }
             _ => outcome,
         }
@@ -137,7 +137,7 @@ impl Redis {
     /// Asks some newly linked peers where they listen. Call it about twice a second.
     pub(crate) async fn learn_listeners(&self) {
         let (links, members, now) =
-            (self.host.net().addresses(), self.active_members(), Instant::now());
+            (self.host.net().peer_addresses(), self.active_members(), Instant::now());
         let mut queried = Vec::new();
         {
             let mut peers = self.known_listeners.peers.lock();
@@ -145,11 +145,13 @@ impl Redis {
             for node in links.keys() {
                 peers.entry(*node).or_default().linked_at = Some(now);
             }
-            for (node, known) in peers.iter_mut() {
+            for (node, peer) in peers.iter_mut() {
                 if !links.contains_key(node) {
-                    known.tries = 0;
-                } else if known.tries < TRIES_MAX && queried.len() < QUERIES_MAX {
-                    known.tries += 1;
+                    peer.query_count = 0;
+                } else if peer.query_count < QUERIES_PER_LINK_MAX
+                    && queried.len() < CONCURRENT_QUERIES_MAX
+                {
+                    peer.query_count += 1;
                     queried.push(*node);
                 }
             }
@@ -159,8 +161,8 @@ impl Redis {
 
     /// Returns the listeners of the peers that are linked or were a moment ago.
     pub(crate) fn recent_listeners(&self) -> Vec<(NodeId, SocketAddr)> {
-        let recent = |(node, known): (&NodeId, &KnownPeer)| match known.listener {
-            Listener::At(address) if known.linked_at?.elapsed() < RECENT_TIME => {
+        let recent = |(node, peer): (&NodeId, &KnownPeer)| match peer.listener {
+            ListenerAddress::At(address) if peer.linked_at?.elapsed() < RECENT_TIME => {
                 Some((*node, address))
             }
             _ => None,
@@ -179,17 +181,17 @@ impl Redis {
         let mut peers = self.known_listeners.peers.lock();
         for (node, response) in responses.iter().filter(|(node, _)| addresses.is_linked(*node)) {
             let Response::Health { bound, .. } = response else { continue };
-            let known = peers.entry(*node).or_default();
-            known.linked_at = Some(Instant::now());
-            known.listener = match bound.map(|it| (it, addresses.listener_address(*node, it))) {
-                Some((_, Some(address))) => Listener::At(address),
+            let peer = peers.entry(*node).or_default();
+            peer.linked_at = Some(Instant::now());
+            peer.listener = match bound.map(|it| (it, addresses.listener_address(*node, it))) {
+                Some((_, Some(address))) => ListenerAddress::At(address),
                 // The listener is public, but no known address of its machine fits yet.
-                Some((bound, None)) if !bound.ip().is_loopback() => Listener::Unknown,
-                _ => Listener::Private,
+                Some((bound, None)) if !bound.ip().is_loopback() => ListenerAddress::Unknown,
+                _ => ListenerAddress::Private,
             };
-            let has_final_answer = bound.is_some() && known.listener != Listener::Unknown;
+            let has_final_answer = bound.is_some() && peer.listener != ListenerAddress::Unknown;
             if has_final_answer {
-                known.tries = TRIES_MAX;
+                peer.query_count = QUERIES_PER_LINK_MAX;
             }
         }
     }
@@ -202,7 +204,7 @@ impl Redis {
 }
 
 impl KnownListeners {
-    fn listener(&self, node: NodeId) -> Listener {
+    fn listener(&self, node: NodeId) -> ListenerAddress {
         self.peers.lock().get(&node).map(|it| it.listener).unwrap_or_default()
     }
 
@@ -212,14 +214,14 @@ impl KnownListeners {
         let mut probed_at = self.probed_at.lock().await;
         if probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL) {
             let probe = |&node: &NodeId| {
-                let Listener::At(address) = self.listener(node) else { return None };
-                let refused = Arc::clone(&self.refused);
+                let ListenerAddress::At(address) = self.listener(node) else { return None };
+                let refused_at = Arc::clone(&self.refused_at);
                 Some(task::spawn(async move {
                     match io::timeout(REFUSAL_TIME, TcpStream::connect(address)).await {
                         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
-                            _ = refused.lock().insert(node, Instant::now())
+                            _ = refused_at.lock().insert(node, Instant::now())
                         }
-                        _ => _ = refused.lock().remove(&node),
+                        _ => _ = refused_at.lock().remove(&node),
                     }
                 }))
             };
@@ -228,8 +230,8 @@ impl KnownListeners {
             cancel_on(task::sleep(PROBE_TIME), join_all(probes)).await;
             *probed_at = Some(Instant::now());
         }
-        let mut refused = self.refused.lock();
-        refused.retain(|_, at| at.elapsed() < REFUSAL_TIME);
-        refused.keys().copied().collect()
+        let mut refused_at = self.refused_at.lock();
+        refused_at.retain(|_, at| at.elapsed() < REFUSAL_TIME);
+        refused_at.keys().copied().collect()
     }
 }

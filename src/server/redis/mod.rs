@@ -92,11 +92,11 @@ impl Redis {
 
     /// How many peers this node has a link to.
     pub(crate) fn link_count(&self) -> usize {
-        self.host.net().addresses().len()
+        self.host.net().peer_addresses().len()
     }
 
     pub(crate) fn has_link(&self, peer: NodeId) -> bool {
-        self.host.net().level(peer).is_some()
+        self.host.net().link_level(peer).is_some()
     }
 
     /// Counts the subscriptions at this node.
@@ -123,7 +123,7 @@ impl Redis {
     pub(crate) async fn is_ready_for_clients(&self) -> bool {
         self.host.is_serving()
             && !self.is_cut_off().await
-            && timeout(READINESS_TIME, ready::unready(&self.admin)).await == Ok(None)
+            && timeout(READINESS_TIME, ready::unready_reason(&self.admin)).await == Ok(None)
     }
 
     /// Returns the address of this node's listener, in the form to give to a client that has connected to `local`.
@@ -167,7 +167,7 @@ impl Redis {
     }
 
     async fn query_all_peers(&self, request: Request) -> Vec<(NodeId, Response)> {
-        self.query_peers(self.host.net().addresses().into_keys().collect(), request).await
+        self.query_peers(self.host.net().peer_addresses().into_keys().collect(), request).await
     }
 
     /// Sends `request` to all `peers` at once. Returns the responses that arrive in time.

@@ -60,9 +60,9 @@ struct Cache {
     loaded: ScriptPool,
     evaluated: ScriptPool,
     /// The time of the last known flush.
-    flushed: CacheTime,
+    flushed_at: CacheTime,
     /// The time of the newest entry that this cache has seen.
-    latest: CacheTime,
+    newest_entry_at: CacheTime,
 }
 
 /// A pool of scripts that evicts the oldest when it is full.
@@ -76,8 +76,8 @@ struct ScriptPool {
 impl ScriptPool {
     fn insert(&mut self, entry: Entry) {
         let sha = Sha::of(&entry.script);
-        if let Some(known) = self.by_sha.get_mut(&sha) {
-            known.cached = known.cached.max(entry.cached);
+        if let Some(existing) = self.by_sha.get_mut(&sha) {
+            existing.cached = existing.cached.max(entry.cached);
             return;
         }
         self.bytes += entry.script.bytes();
@@ -88,9 +88,9 @@ impl ScriptPool {
         }
     }
 
-    /// Drops the scripts that were cached up to the time `flushed`.
-    fn drop_until(&mut self, flushed: CacheTime) {
-        self.by_sha.retain(|_, entry| entry.cached > flushed);
+    /// Drops the scripts that were cached up to the time `flushed_at`.
+    fn drop_until(&mut self, flushed_at: CacheTime) {
+        self.by_sha.retain(|_, entry| entry.cached > flushed_at);
         self.by_age.retain(|sha| self.by_sha.contains_key(sha));
         self.bytes = self.by_sha.values().map(|entry| entry.script.bytes()).sum();
     }
@@ -104,19 +104,19 @@ impl Cache {
     /// Returns the time for a new load or flush. It is the wall clock, raised if necessary, because another node's
     /// clock may be ahead. A new load must be later than the last flush, or that flush would drop it. A new flush must
     /// be no earlier than any entry, or that entry would survive it.
-    fn now(&self) -> CacheTime {
-        CacheTime(wall().0.max(self.flushed.0.saturating_add(1))).max(self.latest)
+    fn next_time(&self) -> CacheTime {
+        CacheTime(wall().0.max(self.flushed_at.0.saturating_add(1))).max(self.newest_entry_at)
     }
 
     /// Applies a flush if it is news, and adds the entries that are newer than the last flush.
-    fn merge(&mut self, flushed: CacheTime, entries: impl IntoIterator<Item = Entry>) {
-        if flushed > self.flushed {
-            self.flushed = flushed;
-            self.loaded.drop_until(flushed);
-            self.evaluated.drop_until(flushed);
+    fn merge(&mut self, flushed_at: CacheTime, entries: impl IntoIterator<Item = Entry>) {
+        if flushed_at > self.flushed_at {
+            self.flushed_at = flushed_at;
+            self.loaded.drop_until(flushed_at);
+            self.evaluated.drop_until(flushed_at);
         }
-        for entry in entries.into_iter().filter(|entry| entry.cached > self.flushed) {
-            self.latest = self.latest.max(entry.cached);
+        for entry in entries.into_iter().filter(|entry| entry.cached > self.flushed_at) {
+            self.newest_entry_at = self.newest_entry_at.max(entry.cached);
             let pool = if entry.is_loaded { &mut self.loaded } else { &mut self.evaluated };
             pool.insert(entry);
         }
@@ -135,7 +135,7 @@ impl Scripts {
     }
 
     /// Records that clients can connect from now on, which starts the `STARTUP_PERIOD`.
-    pub(crate) fn open(&self) {
+    pub(crate) fn mark_listening(&self) {
         self.listening_since.get_or_init(Instant::now);
     }
 
@@ -160,17 +160,18 @@ impl Scripts {
     /// `announce`.
     pub(crate) fn insert(&self, script: Arc<Script>, is_loaded: bool) -> Message {
         let mut cache = self.cache.lock();
-        let (flushed, entry) = (cache.flushed, Entry { script, cached: cache.now(), is_loaded });
-        cache.merge(flushed, [entry.clone()]);
-        Message { flushed, entries: vec![entry], wanted: Vec::new() }
+        let (flushed_at, entry) =
+            (cache.flushed_at, Entry { script, cached: cache.next_time(), is_loaded });
+        cache.merge(flushed_at, [entry.clone()]);
+        Message { flushed: flushed_at, entries: vec![entry], wanted: Vec::new() }
     }
 
     /// Empties this node's cache. Returns the message for [`Self::announce`].
     pub(crate) fn flush(&self) -> Message {
         let mut cache = self.cache.lock();
-        let flushed = cache.now();
-        cache.merge(flushed, []);
-        Message { flushed, ..Message::default() }
+        let flushed_at = cache.next_time();
+        cache.merge(flushed_at, []);
+        Message { flushed: flushed_at, ..Message::default() }
     }
 
     /// Merges a peer's request or response into the cache. Returns the response to a request.
@@ -182,19 +183,19 @@ impl Scripts {
             bytes += entry.script.bytes();
             has_room
         });
-        Message { flushed: cache.flushed, entries: found.cloned().collect(), wanted: Vec::new() }
+        Message { flushed: cache.flushed_at, entries: found.cloned().collect(), wanted: Vec::new() }
     }
 
     /// Builds a request for the `shas` that are not cached.
     fn request_for_missing(&self, shas: &[Sha]) -> Message {
         let cache = self.cache.lock();
         let wanted = shas.iter().filter(|sha| cache.get(sha).is_none()).cloned().collect();
-        Message { flushed: cache.flushed, entries: Vec::new(), wanted }
+        Message { flushed: cache.flushed_at, entries: Vec::new(), wanted }
     }
 
     /// Whether a peer may have a script that this node lacks, so that a lookup is worthwhile.
-    pub(crate) fn are_shared(&self) -> bool {
-        self.is_starting() || !self.home.host.net().peers_speaking(LEVEL_22).is_empty()
+    pub(crate) fn may_find_at_peers(&self) -> bool {
+        self.is_starting() || !self.home.host.net().peers_with_level_at_least(LEVEL_22).is_empty()
     }
 
     /// Sends a load or a flush to all linked peers, and waits for them for at most [`PEER_TIME`].
@@ -222,9 +223,9 @@ impl Scripts {
     /// Whether the node has just started, and either has not learned the mode or lacks a link to some member.
     fn expects_links(&self) -> bool {
         self.is_starting() && {
-            let members = self.home.lock().shard().member_levels().count();
+            let member_count = self.home.lock().shard().member_levels().count();
             self.home.state().service == ServiceState::Wait(Wait::UnknownMode)
-                || self.home.host.net().addresses().len() < members
+                || self.home.host.net().peer_addresses().len() < member_count
         }
     }
 
@@ -249,7 +250,7 @@ impl Scripts {
 
     /// Sends a request to each peer. The channel yields once for each response that has been merged.
     fn send_to_peers(self: &Arc<Self>, request: &Message) -> channel::Receiver<()> {
-        let peers = self.home.host.net().peers_speaking(LEVEL_22);
+        let peers = self.home.host.net().peers_with_level_at_least(LEVEL_22);
         let (done, responses) = channel::bounded(peers.len().max(1));
         for peer in peers {
             let (scripts, done) = (Arc::clone(self), done.clone());

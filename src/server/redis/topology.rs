@@ -20,9 +20,9 @@ use crate::server::host::addresses::is_link_local;
 #[derive(Debug)]
 pub(crate) struct Topology {
     /// The version of the placement table.
-    pub(crate) version: u64,
+    pub(crate) table_version: u64,
     /// The node that the client is connected to.
-    pub(crate) this: Endpoint,
+    pub(crate) connected_node: Endpoint,
     /// All nodes by id, this one included.
     pub(crate) nodes: BTreeMap<NodeId, Endpoint>,
     /// By shard id.
@@ -44,7 +44,7 @@ pub(crate) struct Endpoint {
 /// One shard of a [`Topology`].
 #[derive(Debug)]
 pub(crate) struct ShardView {
-    pub(crate) slots: RangeInclusive<u16>,
+    pub(crate) hash_slots: RangeInclusive<u16>,
     /// The serving replicas, the preferred one first.
     pub(crate) replicas: Vec<Endpoint>,
 }
@@ -65,7 +65,7 @@ impl Topology {
     /// Returns where the client should send a shard's requests. If it can reach no replica, that is this node, which
     /// forwards them or returns the error. So every slot is always covered.
     pub(crate) fn master(&self, shard: &ShardView) -> Endpoint {
-        shard.reachable().next().unwrap_or(self.this)
+        shard.reachable().next().unwrap_or(self.connected_node)
     }
 }
 
@@ -78,20 +78,20 @@ impl Redis {
             let address = entry.redis.and_then(|bound| addresses.listener_address(node, bound));
             (node, Endpoint { node, address, is_up: addresses.is_linked(node) })
         };
-        let this =
+        let connected_node =
             Endpoint { node: self.host.id, address: Some(self.own_listener(local)), is_up: true };
         let mut nodes: BTreeMap<_, _> = stored.table.nodes.iter().map(endpoint).collect();
-        nodes.insert(this.node, this);
+        nodes.insert(connected_node.node, connected_node);
         let view = |shard| {
             let placement = stored.table.placement(shard).filter(|placement| placement.is_open);
             let serving = placement.into_iter().flat_map(|placement| placement.serving());
             let replicas = serving.filter_map(|node| nodes.get(&node).copied()).collect();
-            ShardView { slots: layout.slots(shard), replicas }
+            ShardView { hash_slots: layout.slots(shard), replicas }
         };
         let shards = layout.ids().map(view).collect();
         Some(Topology {
-            version: stored.table.version,
-            this,
+            table_version: stored.table.version,
+            connected_node,
             nodes,
             shards,
             is_cut_off: self.sends_clients_away(),

@@ -33,10 +33,10 @@ pub(crate) fn waits(shard: &Shard) -> Option<String> {
         if status.is_awaited && status.waiting_for.is_empty() { BEGIN_ADVICE } else { "" };
     let switch_text =
         (!missing.is_empty()).then(|| format!("{missing}{begin_advice}{retire_advice}"));
-    // `flag_waits_for` says what blocks a switch that `--consistency` has requested. It takes precedence, unless a
+    // `describe_flag_blocker` says what blocks a switch that `--consistency` has requested. It takes precedence, unless a
     // switch is already running.
     let waits =
-        if status.switching { switch_text } else { shard.flag_waits_for().or(switch_text) }?;
+        if status.switching { switch_text } else { shard.describe_flag_blocker().or(switch_text) }?;
     Some(with_caution(waits, shard.split_warning()))
 }
 

@@ -106,7 +106,7 @@ pub(in crate::server) struct Convergence {
     /// When the next write may be sampled, in nanoseconds of the node's clock. It is `u64::MAX` if sampling is off.
     due_at: AtomicU64,
     /// The number of shards. Each gets an equal part of the node's sampling rate.
-    shards: u32,
+    shard_count: u32,
     /// Whether there are pending writes, and whether there are arrival requests. These two flags let the shard's hot
     /// path skip the locks.
     has_pending: AtomicBool,
@@ -119,12 +119,12 @@ pub(in crate::server) struct Convergence {
 }
 
 impl Convergence {
-    /// Creates a replica's state. `has_data` is false for the control shard, whose writes are not sampled. A replica
+    /// Creates a replica's state. `holds_user_keys` is false for the control shard, whose writes are not sampled. A replica
     /// that does not sample still answers its peers' arrival requests.
-    pub(in crate::server) fn new(host: &Host, sampler: &Sampler, has_data: bool) -> Self {
+    pub(in crate::server) fn new(host: &Host, sampler: &Sampler, holds_user_keys: bool) -> Self {
         Self {
-            due_at: AtomicU64::new(if sampler.is_on && has_data { 0 } else { u64::MAX }),
-            shards: host.shards().shards() as u32,
+            due_at: AtomicU64::new(if sampler.is_on && holds_user_keys { 0 } else { u64::MAX }),
+            shard_count: host.effective_layout().shards() as u32,
             has_pending: AtomicBool::new(false),
             has_arrival_requests: AtomicBool::new(false),
             is_strong: AtomicBool::new(false),
@@ -148,8 +148,8 @@ impl Convergence {
     /// Counts one sample against the rate limit, by moving `due_at` one interval later. After an idle time, `due_at`
     /// lags the present by at most `BURST - 1` intervals, so that up to `BURST` writes in a row are sampled. Only
     /// called with the shard locked.
-    fn use_sample_quota(&self, now: Time, peers: usize) {
-        let interval = INTERVAL_MIN.max(INTERVAL_PER_PEER * peers as u32) * self.shards;
+    fn use_sample_quota(&self, now: Time, peer_count: usize) {
+        let interval = INTERVAL_MIN.max(INTERVAL_PER_PEER * peer_count as u32) * self.shard_count;
         let nanos = |duration: Duration| duration.as_nanos() as u64;
         let earliest = now.as_nanos().saturating_sub(nanos(interval * (BURST - 1)));
         let due_at = self.due_at.load(Ordering::Relaxed).max(earliest) + nanos(interval);
@@ -185,44 +185,44 @@ impl Replica {
         }
     }
 
-    /// In a partitioned cluster, the node `router` has sent this replica a batch of its clients' requests. If a sample
-    /// is due, records the batch's first write as pending. The write counts as issued when `router` sent the batch, an
+    /// In a partitioned cluster, the node `sender` has sent this replica a batch of its clients' requests. If a sample
+    /// is due, records the batch's first write as pending. The write counts as issued when `sender` sent the batch, an
     /// estimated half round trip ago.
-    pub(super) fn sample_batch(&self, shard: &Shard, now: Time, router: NodeId, batch: &Batch) {
+    pub(super) fn sample_batch(&self, shard: &Shard, now: Time, sender: NodeId, batch: &Batch) {
         if self.is_sample_due(now)
-            && let Some(call) = batch.calls.iter().position(|it| it.kind == CallKind::Write)
+            && let Some(call_index) = batch.calls.iter().position(|it| it.kind == CallKind::Write)
         {
-            let forwarding = self.host.round_trip(router).unwrap_or_default() / 2;
-            let issued = Time::START + now.since(Time::START).saturating_sub(forwarding);
-            let write = Pending::Routed { router, batch: batch.id, call: call as u32 };
-            self.add_pending(shard, now, write, issued);
+            let forwarding_delay = self.host.round_trip(sender).unwrap_or_default() / 2;
+            let issued_at = Time::START + now.since(Time::START).saturating_sub(forwarding_delay);
+            let write = Pending::Routed { sender, batch: batch.id, call_index: call_index as u32 };
+            self.add_pending(shard, now, write, issued_at);
         }
     }
 
     /// Looks through this replica's outgoing replies to routed batches for the outcomes of pending writes. Starts the
     /// sample of each such write, or records that it was refused.
-    pub(super) fn sample_routed(&self, shard: &Shard, routed: &[Outgoing]) {
+    pub(super) fn sample_routed(&self, shard: &Shard, outgoing: &[Outgoing]) {
         if !self.convergence.has_pending.load(Ordering::Relaxed) {
             return;
         }
         let samples = &self.convergence.samples;
-        for Outgoing { to: router, message } in routed {
+        for Outgoing { to: sender, message } in outgoing {
             let (batch, replies) = match message {
                 Routed::Replies { batch, replies } => (*batch, replies),
                 // This replica has declined the batch, and the router will try another one. So forget the batch's
                 // pending write.
                 Routed::Declined { batch, .. } => {
-                    samples.lock().drop_routed(*router, |it| it == *batch);
+                    samples.lock().drop_routed(*sender, |it| it == *batch);
                     continue;
                 }
                 _ => continue,
             };
             for (call, reply) in replies {
-                let write = Pending::Routed { router: *router, batch, call: *call };
-                let Some(issued) = samples.lock().take_pending(write) else { continue };
+                let write = Pending::Routed { sender: *sender, batch, call_index: *call };
+                let Some(issued_at) = samples.lock().take_pending(write) else { continue };
                 match reply {
                     Reply::Executed { written: Some((_, dot)), .. } => {
-                        self.start_sample(shard, issued, *dot);
+                        self.start_sample(shard, issued_at, *dot);
                     }
                     Reply::Refused(_) | Reply::Waited(..) => self.record_refusal(shard),
                     Reply::Executed { .. }
@@ -259,8 +259,8 @@ impl Replica {
         samples.lock().expire(now);
         self.convergence.arrival_requests.lock().expire(now);
         // A sample is "open" from its start until it has a result.
-        let has_open = samples.lock().has_open();
-        if has_open && let Some(guard) = self.try_lock() {
+        let has_open_samples = samples.lock().has_open();
+        if has_open_samples && let Some(guard) = self.try_lock() {
             let linked: BTreeSet<_> = guard.shard().peers().collect();
             let mut members = self.other_members(guard.shard());
             members.insert(self.host.id);
@@ -273,8 +273,8 @@ impl Replica {
 
     /// Returns how long ago a write arrived at this replica, or zero if that is no longer recorded.
     pub(in crate::server) fn arrived_ago(&self, dot: Dot) -> Duration {
-        let arrived = self.convergence.arrivals.lock().time_of(dot);
-        arrived.map_or(Duration::ZERO, |at| self.host.now().since(at))
+        let arrived_at = self.convergence.arrivals.lock().time_of(dot);
+        arrived_at.map_or(Duration::ZERO, |at| self.host.now().since(at))
     }
 
     /// Handles a peer's message without blocking the link's thread.
@@ -282,8 +282,8 @@ impl Replica {
         let now = self.host.now();
         match message {
             // The response below wire level 25, which does not say when the write arrived.
-            Sampling::Held { id, waited } => self.confirm(id, peer, waited, Duration::ZERO),
-            Sampling::Arrived { id, waited, ago } => self.confirm(id, peer, waited, ago),
+            Sampling::Held { id, waited } => self.record_response(id, peer, waited, Duration::ZERO),
+            Sampling::Arrived { id, waited, ago } => self.record_response(id, peer, waited, ago),
             Sampling::Watch { id, dot } => {
                 self.convergence.add_arrival_request(ArrivalRequest {
                     peer,
@@ -316,25 +316,25 @@ impl Replica {
             && !self.host.is_recording()
     }
 
-    fn add_pending(&self, shard: &Shard, now: Time, write: Pending, issued: Time) {
+    fn add_pending(&self, shard: &Shard, now: Time, write: Pending, issued_at: Time) {
         self.convergence.use_sample_quota(now, shard.peers().count());
-        self.convergence.samples.lock().add_pending(write, issued);
+        self.convergence.samples.lock().add_pending(write, issued_at);
         self.convergence.has_pending.store(true, Ordering::Relaxed);
     }
 
     /// Starts the samples of the pending writes that the log has just answered, and records those that failed.
     fn start_answered_samples(&self, shard: &mut Shard) {
         let mut samples = self.convergence.samples.lock();
-        let answered = shard.answered().iter().filter_map(|(token, outcome)| {
-            let issued = samples.take_pending(Pending::Proposed(*token))?;
-            Some((issued, outcome.last_write(), outcome.answer.is_err()))
+        let answered = shard.completed_outcomes().iter().filter_map(|(token, outcome)| {
+            let issued_at = samples.take_pending(Pending::Proposed(*token))?;
+            Some((issued_at, outcome.last_write(), outcome.answer.is_err()))
         });
         let answered: Vec<_> = answered.collect();
         self.convergence.has_pending.store(samples.has_pending(), Ordering::Relaxed);
         drop(samples);
-        for (issued, written, is_refused) in answered {
+        for (issued_at, written, is_refused) in answered {
             match written {
-                Some((_, dot)) => self.start_sample(shard, issued, dot),
+                Some((_, dot)) => self.start_sample(shard, issued_at, dot),
                 None if is_refused => self.record_refusal(shard),
                 None => {}
             }
@@ -356,7 +356,7 @@ impl Replica {
     }
 
     /// Starts the sample of the write `dot`, and sends an arrival request to each linked peer.
-    fn start_sample(&self, shard: &Shard, issued: Time, dot: Dot) {
+    fn start_sample(&self, shard: &Shard, issued_at: Time, dot: Dot) {
         let mut members = self.other_members(shard);
         if members.is_empty() {
             return;
@@ -366,7 +366,7 @@ impl Replica {
         let awaited_self = (!shard.holds(dot)).then_some(self.host.id);
         members.extend(awaited_self);
         let (linked, now) = (shard.peers().chain(awaited_self).collect(), self.host.now());
-        let id = self.convergence.samples.lock().start(dot, issued, now, &members, linked);
+        let id = self.convergence.samples.lock().start(dot, issued_at, now, &members, linked);
         if let Some(peer) = awaited_self {
             self.convergence.add_arrival_request(ArrivalRequest {
                 peer,
@@ -383,8 +383,8 @@ impl Replica {
     }
 
     /// Records a member's response to the arrival request of sample `id`.
-    fn confirm(&self, id: u64, peer: NodeId, waited: Duration, ago: Duration) {
-        let report = ArrivalReport { waited, ago, round_trip: self.host.round_trip(peer) };
+    fn record_response(&self, id: u64, peer: NodeId, waited: Duration, arrived_ago: Duration) {
+        let report = ArrivalReport { waited, arrived_ago, round_trip: self.host.round_trip(peer) };
         self.convergence.samples.lock().confirm(id, peer, &report, self.host.now());
     }
 
@@ -397,11 +397,16 @@ impl Replica {
             .store(!arrival_requests.is_empty(), Ordering::Relaxed);
         drop(arrival_requests);
         for ArrivalRequest { peer, id, dot, requested_at } in satisfied {
-            let (waited, ago) = (self.host.now().since(requested_at), self.arrived_ago(dot));
+            let (waited, arrived_ago) =
+                (self.host.now().since(requested_at), self.arrived_ago(dot));
             if peer == self.host.id {
-                self.confirm(id, peer, waited, ago);
+                self.record_response(id, peer, waited, arrived_ago);
             } else if shard.wire_level() >= LEVEL_25 {
-                self.host.send_sampling(peer, self.id, Sampling::Arrived { id, waited, ago });
+                self.host.send_sampling(
+                    peer,
+                    self.id,
+                    Sampling::Arrived { id, waited, ago: arrived_ago },
+                );
             } else {
                 self.host.send_sampling(peer, self.id, Sampling::Held { id, waited });
             }

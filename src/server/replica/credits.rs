@@ -33,7 +33,7 @@ impl Replica {
         // The first delayed message starts the task that sends all of them.
         if let (1, Some(replica)) = (delayed.len(), self.this.upgrade()) {
             task::spawn(async move {
-                replica.disk_caught_up().await;
+                replica.wait_for_disk().await;
                 replica.credits.0.lock().drain(..).for_each(|it| replica.host.send_or_offload(it));
             });
         }

@@ -39,7 +39,7 @@ use event_listener::Event;
 use futures_lite::future;
 use parking_lot::RwLock;
 
-use self::compact::{SNAPSHOT_INTERVAL, snapshot};
+use self::compact::{SNAPSHOT_INTERVAL, try_snapshot};
 use super::Replica;
 use crate::lock::Mutex;
 use crate::protocol::config::Durability;
@@ -76,12 +76,12 @@ pub(crate) struct Durable {
     /// The wakers of the futures that wait for each journal position.
     waiting: Mutex<BTreeMap<Position, Vec<Waker>>>,
     /// Wakes the task `wake_synced_clients`.
-    synced: Event,
+    sync_completed: Event,
     /// The replicas that write to this journal. The sync thread notifies them.
     replicas: Arc<AttachedReplicas>,
-    pub(crate) recovered: Recovered,
+    pub(crate) recovery_stats: RecoveryStats,
     /// Set while a snapshot is being written, and for good once the journal is closed.
-    snapshotting: AtomicBool,
+    is_snapshotting: AtomicBool,
     /// The estimated size of the next snapshot, and of the files that it would replace.
     sizes: space::Sizes,
     /// Why the last snapshot failed, if it did.
@@ -110,7 +110,7 @@ impl fmt::Debug for Journaled {
 
 /// Statistics of the recovery at start-up.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Recovered {
+pub(crate) struct RecoveryStats {
     pub(crate) cells: usize,
     pub(crate) took: Duration,
 }
@@ -136,7 +136,7 @@ impl Durable {
         position: Position,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), Stopped>> {
-        let is_synced = || {
+        let sync_result = || {
             if self.journal.durable() >= position {
                 Some(Ok(()))
             } else if self.is_open() {
@@ -146,17 +146,17 @@ impl Durable {
                 self.journal.is_synced(position)
             }
         };
-        if let Some(result) = is_synced() {
+        if let Some(result) = sync_result() {
             return Poll::Ready(result);
         }
         self.waiting.lock().entry(position).or_default().push(context.waker().clone());
         // Check again: a sync just before the waker was registered has not woken it.
-        is_synced().map_or(Poll::Pending, Poll::Ready)
+        sync_result().map_or(Poll::Pending, Poll::Ready)
     }
 
     /// Wakes `wake_synced_clients`, so that it notices that the node is gone and ends.
     pub(crate) fn stop_waking(&self) {
-        self.synced.notify(usize::MAX);
+        self.sync_completed.notify(usize::MAX);
     }
 
     /// Wakes the waiters whose positions are durable, or all waiters if the journal is not open.
@@ -190,7 +190,7 @@ impl Durable {
         self.run_callbacks();
         // The new position is already published, so a waiter that registers after this check sees it.
         if !self.waiting.lock().is_empty() {
-            self.synced.notify(1);
+            self.sync_completed.notify(1);
         }
     }
 
@@ -203,10 +203,10 @@ impl Durable {
                 self.space_advice()
             )),
             // The journal lacks records, because it has discarded some or has salvaged a damaged file. It resumes once
-            // a snapshot has been written. `is_short` means short of disk space.
+            // a snapshot has been written. `is_short_of_space` means short of disk space.
             State::CatchingUp => Some(match &*self.snapshot_error.lock() {
                 None => "the data directory is being brought up to date, try again soon".to_owned(),
-                Some(why) if self.is_short() => format!(
+                Some(why) if self.is_short_of_space() => format!(
                     "the data directory cannot be brought up to date: {} ({why})",
                     self.space_advice()
                 ),
@@ -233,14 +233,14 @@ impl Durable {
 
 impl Replica {
     /// Starts a sync, and waits until all that was written so far is durable.
-    pub(crate) async fn synced(&self) -> Result<(), Stopped> {
+    pub(crate) async fn sync_and_wait(&self) -> Result<(), Stopped> {
         let Some(durable) = &self.durable else { return Ok(()) };
         durable.journal.sync_now();
         durable.journal.synced(durable.journal.appended()).await
     }
 
     /// Waits until the journal is durable up to a position.
-    pub(crate) async fn durable(&self, position: Position) -> Result<(), Stopped> {
+    pub(crate) async fn wait_durable(&self, position: Position) -> Result<(), Stopped> {
         let Some(durable) = &self.durable else { return Ok(()) };
         future::poll_fn(|context| durable.poll_synced(position, context)).await
     }
@@ -299,12 +299,12 @@ impl Replica {
     }
 
     /// Waits until the disk's queue is below its limit, or the journal has stopped.
-    pub(crate) async fn disk_caught_up(&self) {
-        while self.is_disk_behind() && self.synced().await.is_ok() {}
+    pub(crate) async fn wait_for_disk(&self) {
+        while self.is_disk_behind() && self.sync_and_wait().await.is_ok() {}
     }
 
     /// Returns why all clients' writes are refused, if they are.
-    pub(crate) fn refuses_writes(&self) -> Option<String> {
+    pub(crate) fn write_refusal(&self) -> Option<String> {
         self.host.stopping.refusal().or_else(|| self.durable.as_ref()?.refusal())
     }
 }
@@ -318,7 +318,7 @@ pub(crate) async fn wake_synced_clients(weak: Weak<Replica>) {
             else {
                 return;
             };
-            let listener = durable.synced.listen();
+            let listener = durable.sync_completed.listen();
             durable.wake_waiters();
             listener
         };
@@ -342,7 +342,7 @@ pub(crate) async fn watch_journal_state(weak: Weak<Replica>, journal: Journal) {
             State::CatchingUp => {
                 log::info!("the data directory is being brought up to date");
                 while journal.state() == State::CatchingUp {
-                    snapshot(&weak).await;
+                    try_snapshot(&weak).await;
                     Timer::after(SNAPSHOT_INTERVAL).await;
                 }
             }

@@ -20,7 +20,7 @@ use async_io::Timer;
 use event_listener::Event as Signal;
 
 use super::list::Replicas;
-use super::reads::Reads;
+use super::reads::ReadReports;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::lifecycle::budget::EvictingReplica;
@@ -44,19 +44,20 @@ const AWAIT_READ_REPORTS_UP_TO_PERCENT: usize = 150;
 pub(crate) struct Evictor {
     host: Arc<Host>,
     replicas: Arc<Replicas>,
-    reads: Reads,
+    read_reports: ReadReports,
     /// The randomness for choosing keys. Its lock also ensures that only one pass runs at a time.
     rng: Mutex<fastrand::Rng>,
-    evicted: AtomicU64,
+    evicted_count: AtomicU64,
     /// Wakes the background task.
     wake_task: Signal,
 }
 
 impl Evictor {
     pub(crate) fn new(replicas: &Arc<Replicas>) -> Self {
-        let (host, reads) = (Arc::clone(&replicas.home.host), Reads::new(Arc::clone(replicas)));
-        let (rng, evicted, wake_task) = Default::default();
-        Self { host, replicas: Arc::clone(replicas), reads, rng, evicted, wake_task }
+        let (host, read_reports) =
+            (Arc::clone(&replicas.home.host), ReadReports::new(Arc::clone(replicas)));
+        let (rng, evicted_count, wake_task) = Default::default();
+        Self { host, replicas: Arc::clone(replicas), read_reports, rng, evicted_count, wake_task }
     }
 
     /// Starts the background task, and registers the callback with which other threads evict. Call it once the node has
@@ -74,19 +75,19 @@ impl Evictor {
 
     pub(crate) fn set_policy(&self, policy: EvictionPolicy) {
         self.host.memory.change(|budget| budget.policy = policy);
-        self.reads.exchange();
+        self.read_reports.renew_and_report();
         self.refresh_memory_usage();
         self.wake_task.notify(1);
     }
 
     /// How many keys this node has chosen to evict.
-    pub(crate) fn evicted(&self) -> u64 {
-        self.evicted.load(Relaxed)
+    pub(crate) fn evicted_count(&self) -> u64 {
+        self.evicted_count.load(Relaxed)
     }
 
     /// Handles a peer's list of recently read keys, or its subscription to this node's lists.
     pub(crate) fn receive(&self, peer: NodeId, frame: &[u8]) {
-        if self.reads.receive(peer, frame) {
+        if self.read_reports.receive(peer, frame) {
             self.wake_task.notify(1);
         }
     }
@@ -95,7 +96,7 @@ impl Evictor {
         self.replicas
             .data()
             .iter()
-            .for_each(|replica| replica.refresh_memory_usage(&mut replica.lock().data));
+            .for_each(|replica| replica.refresh_memory_usage(&mut replica.lock().guarded));
     }
 
     /// Runs up to `PASSES_MAX` passes, unless another thread is evicting. Wakes the background task if the node is
@@ -116,18 +117,18 @@ impl Evictor {
     fn run_pass(&self, rng: &mut fastrand::Rng) -> bool {
         let (memory, now) = (&self.host.memory, self.host.now());
         let budget = memory.budget();
-        let awaits_read_reports = self.reads.awaits_reports(now);
+        let awaits_read_reports = self.read_reports.awaits_reports(now);
         if self.host.is_closed()
-            || awaits_read_reports && !budget.exceeds(AWAIT_READ_REPORTS_UP_TO_PERCENT)
+            || awaits_read_reports && !budget.exceeds_percent(AWAIT_READ_REPORTS_UP_TO_PERCENT)
         {
             return false;
         }
-        let (replicas, is_over_limit) = (self.replicas.data(), budget.exceeds(100));
+        let (replicas, is_over_limit) = (self.replicas.data(), budget.exceeds_percent(100));
         let mut locked = Vec::new();
         for replica in &replicas {
             match if is_over_limit { replica.try_lock_briefly() } else { replica.try_lock() } {
                 Some(mut guard) => {
-                    replica.refresh_memory_usage(&mut guard.data);
+                    replica.refresh_memory_usage(&mut guard.guarded);
                     locked.push((replica, guard));
                 }
                 // Over the limit, evict from the replicas that could be locked.
@@ -145,9 +146,9 @@ impl Evictor {
                 usage: replica.memory_usage(),
             })
             .collect();
-        let victims = memory.budget().choose(&candidates, rng);
+        let victims = memory.budget().choose_victims(&candidates, rng);
         let count: usize = victims.iter().map(Vec::len).sum();
-        self.evicted.fetch_add(count as u64, Relaxed);
+        self.evicted_count.fetch_add(count as u64, Relaxed);
         let chosen = locked.into_iter().zip(victims).filter(|(_, keys)| !keys.is_empty());
         // Collect first, which unlocks the replicas that have nothing to evict.
         for ((_, mut guard), keys) in chosen.collect::<Vec<_>>() {
@@ -168,7 +169,7 @@ impl Drop for Evictor {
 async fn enforce_budget(weak: Weak<Evictor>) {
     while let Some(evictor) = weak.upgrade().filter(|it| !it.host.is_closed()) {
         let woken = evictor.wake_task.listen();
-        let is_tracking_reads = evictor.reads.exchange();
+        let is_tracking_reads = evictor.read_reports.renew_and_report();
         evictor.host.memory.evict_if_due();
         let is_busy = is_tracking_reads || evictor.host.memory.is_eviction_due();
         drop(evictor);

@@ -26,21 +26,21 @@ impl Replica {
         // In a partitioned cluster, the shard's `ReplicaAgent` may have messages of its own to send.
         let agent_messages = self.complete_output(guarded, now);
         self.publish_memory(guarded);
-        self.publish_size(guarded);
-        let Guarded { shard, output, placed } = guarded;
+        self.publish_snapshot_size(guarded);
+        let Guarded { shard, output, data_shard } = guarded;
 
         let wait_for = self.append(&mut output.append);
         // Tell strong mode whether the disk takes writes. `durable` is the node's journal, if it has one.
         let disk = match &self.durable {
             Some(durable) if !durable.is_open() => Disk::Unwritable,
-            Some(durable) if durable.is_short() => Disk::LowSpace,
+            Some(durable) if durable.is_short_of_space() => Disk::LowSpace,
             _ => Disk::Writable,
         };
         shard.run_strong(now, StrongInput::Disk(disk), output);
-        // `placed` has the agent of a partitioned cluster's data shard. Without it, this is the node's home replica,
+        // `data_shard` has the agent of a partitioned cluster's data shard. Without it, this is the node's home replica,
         // which tells the network layer the cluster's wire level and whether the node has data.
-        if let Some(placed) = placed {
-            self.serves_directly.store(placed.serves_directly(shard), Ordering::Release);
+        if let Some(data_shard) = data_shard {
+            self.serves_directly.store(data_shard.serves_directly(shard), Ordering::Release);
         } else {
             self.host.require_level(shard.wire_level());
             // A node without data may link with any cluster. That must end before a client or peer learns of the node's
@@ -53,7 +53,7 @@ impl Replica {
             // The recorder keeps the node's timeline. A node that `quorumor dev` shows as stopped still runs, and only
             // its packets are dropped. Its timeline must not show those messages as sent.
             let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
-            self.recorder.handled(now, shard, sends);
+            self.recorder.record_output(now, shard, sends);
         }
         output.send.drain(..).for_each(|send| self.send_paced(send));
         self.host.send_packets(shard.take_packets());
@@ -61,9 +61,9 @@ impl Replica {
         self.advance_samples(shard);
         // Emit events before the replies, or a client's next command could overtake the notification of its write.
         self.emit_events(shard, now, output.events.drain(..));
-        self.answer(wait_for, &mut output.reply, shard.answered());
-        if let Some(placed) = placed {
-            self.send_routed(placed, shard, wait_for, agent_messages);
+        self.deliver_replies(wait_for, &mut output.reply, shard.completed_outcomes());
+        if let Some(data_shard) = data_shard {
+            self.send_agent_messages(data_shard, shard, wait_for, agent_messages);
         }
         if let Some(conflict_losers) = shard.take_losses() {
             self.host.record_losses(shard, conflict_losers);
@@ -71,7 +71,7 @@ impl Replica {
         shard.take_notices().into_iter().for_each(|notice| self.event_log.log_notice(notice));
         // A Redis listener calls `flush_pushes_if_due` for the home replica only, so a data shard's timer must send its
         // batched pushes.
-        let timer_sends_pushes = placed.is_some();
+        let timer_sends_pushes = data_shard.is_some();
         self.deadlines.set(shard.speaks_at(), output.wake.take(), timer_sends_pushes);
         self.sharing.record_flush(wait_for);
         wait_for
@@ -85,14 +85,14 @@ impl Replica {
     /// Sends the batched pushes if they are due. Returns when to call again if they are not due yet, or if the shard is
     /// locked.
     pub(crate) fn flush_pushes_if_due(&self) -> Option<Instant> {
-        let due = self.deadlines.pushes_due()?;
+        let due = self.deadlines.pushes_due_at()?;
         if due > self.host.now().as_nanos() {
             return self.host.instant(due);
         }
         let Some(guard) = self.try_lock() else { return Some(Instant::now() + RETRY_PAUSE) };
         // `has_unflushed` forces a flush although nothing has changed, and that flush sends the due pushes.
-        let (batches_pushes, has_unflushed) = (false, true);
-        guard.finish_batch(batches_pushes, has_unflushed);
+        let (may_delay_pushes, has_unflushed) = (false, true);
+        guard.finish_batch(may_delay_pushes, has_unflushed);
         None
     }
 
@@ -106,7 +106,7 @@ impl Replica {
     ) {
         // `is_local` is false in strong mode and during a switch, when earlier writes may be waiting in delayed
         // decisions.
-        if self.deadlines.pushes_due().is_some() || !self.is_local() {
+        if self.deadlines.pushes_due_at().is_some() || !self.is_local() {
             guarded.shard.run_strong(now, StrongInput::SendDecisions, &mut guarded.output);
             guarded.output.comes_back = false;
             self.flush(guarded, now);

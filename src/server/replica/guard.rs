@@ -56,10 +56,10 @@ pub struct ShardGuard<'a> {
     now: Time,
     needs_flush: bool,
     /// Whether the shard may delay its pushes at the flush, to send them in one message with later ones.
-    batches_pushes: bool,
+    may_delay_pushes: bool,
     /// The locked state. Change it directly only if that produces no output. Otherwise call `change`, which requests a
     /// flush.
-    pub(crate) data: MutexGuard<'a, Guarded>,
+    pub(crate) guarded: MutexGuard<'a, Guarded>,
     /// Fields are dropped in order, so these two are dropped after the unlock. A send normally wakes another thread,
     /// which would find the lock still held. The `Cork` postpones those wake-ups until it is dropped.
     _cork: Cork,
@@ -94,12 +94,12 @@ impl Replica {
     /// Builds the guard for a batch of clients' commands. If `now` is before the shard's latest time, it uses that time
     /// instead.
     #[inline]
-    fn batch_guard<'a>(&'a self, data: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
-        let mut guard = ShardGuard::without_flush(self, data, now);
-        // `is_placed` means a data shard of a partitioned cluster. Its inbox may contain routed requests, which this
+    fn batch_guard<'a>(&'a self, guarded: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
+        let mut guard = ShardGuard::without_flush(self, guarded, now);
+        // `is_data_shard` means a data shard of a partitioned cluster. Its inbox may contain routed requests, which this
         // batch must not overtake.
-        if self.is_placed {
-            self.handle_queued(&mut guard.data);
+        if self.is_data_shard {
+            self.handle_queued(&mut guard.guarded);
         }
         guard.now = now.max(guard.shard().state().now());
         guard
@@ -120,18 +120,22 @@ impl Replica {
 impl<'a> ShardGuard<'a> {
     /// Builds a guard, and first flushes any output that batches of clients' commands have left.
     #[inline]
-    pub(super) fn new(replica: &'a Replica, data: MutexGuard<'a, Guarded>) -> Self {
-        let mut guard = Self::without_flush(replica, data, replica.host.now());
-        replica.flush_others(&mut guard.data, None);
+    pub(super) fn new(replica: &'a Replica, guarded: MutexGuard<'a, Guarded>) -> Self {
+        let mut guard = Self::without_flush(replica, guarded, replica.host.now());
+        replica.flush_other_batches(&mut guard.guarded, None);
         guard
     }
 
     #[inline]
-    fn without_flush(replica: &'a Replica, mut data: MutexGuard<'a, Guarded>, now: Time) -> Self {
+    fn without_flush(
+        replica: &'a Replica,
+        mut guarded: MutexGuard<'a, Guarded>,
+        now: Time,
+    ) -> Self {
         // Update the shard's copy of the node's memory limit and usage.
-        replica.update_memory_budget(&mut data);
+        replica.update_memory_budget(&mut guarded);
         let (_cork, _drain) = (Cork::new(), DrainOnDrop(replica));
-        Self { replica, now, needs_flush: false, batches_pushes: false, data, _cork, _drain }
+        Self { replica, now, needs_flush: false, may_delay_pushes: false, guarded, _cork, _drain }
     }
 
     /// Hands live keys to `found`; see [`crate::protocol::store::Store::scan`].
@@ -142,28 +146,28 @@ impl<'a> ShardGuard<'a> {
         now: WallTime,
         found: impl FnMut(&Key, Kind),
     ) -> u64 {
-        self.data.shard.store().scan(cursor, count, now, found)
+        self.guarded.shard.store().scan(cursor, count, now, found)
     }
 
     /// Returns the number of live keys at `now`.
     pub fn keys_shown(&self, now: WallTime) -> usize {
-        self.data.shard.store().keys_shown(now)
+        self.guarded.shard.store().keys_shown(now)
     }
 
     /// Returns the shard.
     pub fn shard(&self) -> &Shard {
-        &self.data.shard
+        &self.guarded.shard
     }
 
     /// Whether this node answers requests locally and at once, as `Shard::is_local` says. That cannot change while the
     /// lock is held.
     pub fn is_direct(&self) -> bool {
-        self.data.shard.is_local()
+        self.guarded.shard.is_local()
     }
 
     /// Sets the node's memory limit, above which clients' writes are refused; see [`Shard::limit_memory`].
     pub fn limit_memory(&mut self, bytes_max: Option<usize>) {
-        self.replica.limit_memory(&mut self.data, bytes_max);
+        self.replica.limit_memory(&mut self.guarded, bytes_max);
     }
 
     /// Flushes and unlocks. Returns the journal position that replies must wait for.
@@ -178,7 +182,7 @@ impl<'a> ShardGuard<'a> {
         change: impl FnOnce(&mut Shard, Time, &mut Output) -> T,
     ) -> T {
         self.needs_flush = true;
-        let Guarded { shard, output, .. } = &mut *self.data;
+        let Guarded { shard, output, .. } = &mut *self.guarded;
         change(shard, self.now, output)
     }
 
@@ -194,18 +198,18 @@ impl<'a> ShardGuard<'a> {
     #[inline]
     pub(crate) fn submit(&mut self, submission: Submission<'_>) -> Option<Outcome> {
         let (token, is_write) = (submission.token, submission.task.step.is_write());
-        if is_write && let Some(why) = self.replica.refuses(&submission.task.step) {
-            self.replica.sample_refusal(&self.data.shard, self.now);
+        if is_write && let Some(why) = self.replica.refusal_of(&submission.task.step) {
+            self.replica.sample_refusal(&self.guarded.shard, self.now);
             return Some(Outcome::failed(Failure::Unwritable(why)));
         }
         let outcome = self.change(|shard, now, output| shard.submit(now, submission, output));
         // Some writes are sampled, to measure how long they take to reach all members.
         match &outcome {
             Some(Outcome { answer: Err(_), .. }) if is_write => {
-                self.replica.sample_refusal(&self.data.shard, self.now);
+                self.replica.sample_refusal(&self.guarded.shard, self.now);
             }
-            Some(outcome) => self.sample(outcome.written.last().map(|it| it.dot)),
-            None if is_write => self.replica.sample_proposal(&self.data.shard, self.now, token),
+            Some(outcome) => self.sample_write(outcome.written.last().map(|it| it.dot)),
+            None if is_write => self.replica.sample_proposal(&self.guarded.shard, self.now, token),
             None => {}
         }
         outcome
@@ -219,14 +223,14 @@ impl<'a> ShardGuard<'a> {
             return None;
         }
         let outcome = self.change(|shard, now, output| shard.set(now, key, value, output))?;
-        self.sample(outcome.written.last().map(|it| it.dot));
+        self.sample_write(outcome.written.last().map(|it| it.dot));
         Some(outcome)
     }
 
     /// Starts to measure how long a client's write takes to reach all members, if a sample is due.
     #[inline]
-    pub(crate) fn sample(&self, written: Option<Dot>) {
-        self.replica.sample_write(&self.data.shard, self.now, written);
+    pub(crate) fn sample_write(&self, written: Option<Dot>) {
+        self.replica.sample_write(&self.guarded.shard, self.now, written);
     }
 
     /// Unlocks without a flush. Returns a handle with which the batch can make sure later that its output was flushed,
@@ -241,15 +245,15 @@ impl<'a> ShardGuard<'a> {
     /// Like `finish`, for a batch of clients' commands. `has_unflushed` says that the batch left unflushed output at an
     /// earlier unlock.
     ///
-    /// With `batches_pushes`, the shard may delay its pushes, to send them together with later ones. The caller must
+    /// With `may_delay_pushes`, the shard may delay its pushes, to send them together with later ones. The caller must
     /// then call `Replica::flush_pushes_if_due`. A data shard of a partitioned cluster may always delay them, because
     /// its timer sends them.
     pub(crate) fn finish_batch(
         mut self,
-        batches_pushes: bool,
+        may_delay_pushes: bool,
         has_unflushed: bool,
     ) -> Option<Position> {
-        self.batches_pushes = batches_pushes || self.replica.is_placed;
+        self.may_delay_pushes = may_delay_pushes || self.replica.is_data_shard;
         self.needs_flush |= has_unflushed;
         self.flush()
     }
@@ -269,13 +273,12 @@ impl<'a> ShardGuard<'a> {
         self.replica.is_short_of_space()
     }
 
-    /// Whether the replica serves requests. In a partitioned cluster, a data shard's replica (`placed`) does not while
+    /// Whether the replica serves requests. In a partitioned cluster, a data shard's replica (`data_shard`) does not while
     /// it is moving or catching up.
     pub(crate) fn is_serving(&self) -> bool {
-        self.data
-            .placed
-            .as_ref()
-            .is_none_or(|placed| placed.is_serving() && self.shard().replica_state().is_current())
+        self.guarded.data_shard.as_ref().is_none_or(|data_shard| {
+            data_shard.is_serving() && self.shard().replica_state().is_current()
+        })
     }
 
     fn flush(&mut self) -> Option<Position> {
@@ -283,8 +286,8 @@ impl<'a> ShardGuard<'a> {
             return None;
         }
         // `comes_back` is the promise of another flush when the pushes are due. It allows the shard to delay them.
-        self.data.output.comes_back = self.batches_pushes;
-        self.replica.flush(&mut self.data, self.now)
+        self.guarded.output.comes_back = self.may_delay_pushes;
+        self.replica.flush(&mut self.guarded, self.now)
     }
 }
 

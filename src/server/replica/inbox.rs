@@ -44,7 +44,7 @@ pub(super) struct Inbox {
     /// The sum of the bytes in `inputs`.
     bytes: AtomicUsize,
     /// How many inputs have ever left the queue.
-    dequeued: AtomicUsize,
+    dequeued_count: AtomicUsize,
     /// Whether a job of the event loop is about to handle the queue.
     has_job: AtomicBool,
 }
@@ -53,9 +53,11 @@ impl Inbox {
     /// Whether an input that was already queued at the previous call is still waiting. A timer calls this to notice a
     /// busy shard. The caller keeps `enqueued_before` between calls; it stores how many inputs had ever been queued.
     pub(super) fn has_stalled_input(&self, enqueued_before: &mut usize) -> bool {
-        let (inputs, dequeued) = (self.inputs.lock(), self.dequeued.load(Ordering::Relaxed));
-        let enqueued_at_last_call = std::mem::replace(enqueued_before, dequeued + inputs.len());
-        dequeued < enqueued_at_last_call
+        let (inputs, dequeued_count) =
+            (self.inputs.lock(), self.dequeued_count.load(Ordering::Relaxed));
+        let enqueued_at_last_call =
+            std::mem::replace(enqueued_before, dequeued_count + inputs.len());
+        dequeued_count < enqueued_at_last_call
     }
 
     fn is_empty(&self) -> bool {
@@ -74,7 +76,7 @@ impl Inbox {
         let (bytes, input) = inputs.pop_front()?;
         self.bytes.fetch_sub(bytes, Ordering::SeqCst);
         self.count.fetch_sub(1, Ordering::SeqCst);
-        self.dequeued.fetch_add(1, Ordering::Relaxed);
+        self.dequeued_count.fetch_add(1, Ordering::Relaxed);
         Some(input)
     }
 }
@@ -82,24 +84,24 @@ impl Inbox {
 impl Replica {
     /// Locks the shard, and first handles the whole inbox.
     pub(super) fn lock_after_inbox(&self) -> ShardGuard<'_> {
-        let mut data = self.shard.lock();
-        self.flush_others(&mut data, None);
-        self.update_memory_budget(&mut data);
+        let mut guarded = self.shard.lock();
+        self.flush_other_batches(&mut guarded, None);
+        self.update_memory_budget(&mut guarded);
         while let Some(input) = self.inbox.pop() {
-            self.process(&mut data, input);
+            self.process(&mut guarded, input);
         }
-        ShardGuard::new(self, data)
+        ShardGuard::new(self, guarded)
     }
 
     /// Handles the inputs that are in the inbox now. A thread calls this before it runs clients' commands directly on a
     /// data shard. The inbox may contain earlier requests that came through the shard's route, and the commands must
     /// not overtake them.
     #[inline]
-    pub(super) fn handle_queued(&self, data: &mut Guarded) {
+    pub(super) fn handle_queued(&self, guarded: &mut Guarded) {
         for _ in 0..self.inbox.count.load(Ordering::SeqCst) {
             let Some(input) = self.inbox.pop() else { return };
-            self.flush_others(data, None);
-            self.process(data, input);
+            self.flush_other_batches(guarded, None);
+            self.process(guarded, input);
         }
     }
 
@@ -125,7 +127,7 @@ impl Replica {
             && !net::is_event_loop()
             && let Some(mut guard) = self.try_lock()
         {
-            return self.process(&mut guard.data, input);
+            return self.process(&mut guard.guarded, input);
         }
         // Only peers' messages and pub/sub messages count towards the limit. Other inputs count as 0 bytes, and are
         // never dropped. That includes batches of routed requests: nothing would resend them, and their senders bound
@@ -167,7 +169,7 @@ impl Replica {
     /// that many are done, the time limit is the longer `WATCH_INTERVAL`. Going on beyond that could make the watchdog
     /// replace the event loop's thread.
     fn drain(&self, mut event_loop_inputs: usize) {
-        let mut began = None;
+        let mut began_at = None;
         loop {
             // One thread queues an input and then tries the lock, while another unlocks and then checks the queue. The
             // fence ensures that at least one of them sees the other's change, so no input is left behind.
@@ -177,26 +179,26 @@ impl Replica {
                 self.sharing.wake_all();
                 return self.evict_if_due();
             }
-            let Some(mut data) = self.shard.try_lock() else { return };
+            let Some(mut guarded) = self.shard.try_lock() else { return };
             // Clients' replies may be waiting for output that was left unflushed (see `sharing`). Flush it before any
             // work that may take long.
-            self.flush_others(&mut data, None);
-            self.update_memory_budget(&mut data);
+            self.flush_other_batches(&mut guarded, None);
+            self.update_memory_budget(&mut guarded);
             // The `Cork` defers wake-ups of other threads until it is dropped, after the unlock.
             let cork = Cork::new();
-            let began = *began.get_or_insert_with(Instant::now);
+            let began_at = *began_at.get_or_insert_with(Instant::now);
             while let Some(input) = self.inbox.pop() {
-                self.process(&mut data, input);
+                self.process(&mut guarded, input);
                 event_loop_inputs = event_loop_inputs.saturating_sub(1);
-                if self.inbox.is_empty() || began.elapsed() >= DRAIN_TIME_MAX {
+                if self.inbox.is_empty() || began_at.elapsed() >= DRAIN_TIME_MAX {
                     break;
                 }
             }
-            drop(data);
+            drop(guarded);
             drop(cork);
             let time_max = if event_loop_inputs > 0 { WATCH_INTERVAL } else { DRAIN_TIME_MAX };
             if !self.inbox.is_empty()
-                && began.elapsed() >= time_max
+                && began_at.elapsed() >= time_max
                 && let Some(replica) = self.this.upgrade()
             {
                 drop(task::spawn_blocking(move || replica.drain_inbox()));
@@ -207,27 +209,27 @@ impl Replica {
     }
 
     /// Handles one input and flushes its output.
-    fn process(&self, data: &mut Guarded, work: Work) {
+    fn process(&self, guarded: &mut Guarded, work: Work) {
         let now = self.host.now();
         let input = match work {
             Work::Shard(Input::Message(_, envelope)) if self.should_drop(&envelope.message) => {
                 return self.host.sent.count_dropped();
             }
             Work::Shard(input) => input,
-            Work::Publish(messages) => return self.send_published(data, now, messages),
-            Work::Agent(event) => return self.handle_agent_event(data, now, event),
+            Work::Publish(messages) => return self.send_published(guarded, now, messages),
+            Work::Agent(event) => return self.handle_agent_event(guarded, now, event),
         };
         let is_message = matches!(input, Input::Message(..));
         if let Input::Message(peer, envelope) = &input
             && self.recorder.is_on()
         {
-            self.recorder.received(now, *peer, &envelope.message);
+            self.recorder.record_received(now, *peer, &envelope.message);
         }
         // A timer's input carries the wall-clock time. Read that again, since the input may have waited in the inbox.
         let input = if let Input::Wake(_) = input { Input::Wake(wall()) } else { input };
-        let Guarded { shard, output, .. } = &mut *data;
+        let Guarded { shard, output, .. } = &mut *guarded;
         shard.handle(now, input, output);
-        self.flush(data, now);
+        self.flush(guarded, now);
         if is_message {
             self.message_received.notify(usize::MAX);
         }

@@ -36,7 +36,7 @@ pub(crate) struct Replicas {
     deleted_counters: Mutex<Counters>,
     /// The incarnations under which deleted replicas wrote. The next replica of each shard inherits them, so that those
     /// writes are still attributed to this node.
-    incarnations: Mutex<BTreeMap<ShardId, Vec<u64>>>,
+    ended_incarnations: Mutex<BTreeMap<ShardId, Vec<u64>>>,
 }
 
 impl Replicas {
@@ -48,13 +48,13 @@ impl Replicas {
     ) -> Self {
         let home = Replica::new(host, home, durable, &sampler);
         let entry = |shard| RwLock::new((shard == home.id).then(|| Arc::clone(&home)));
-        let data = home.host.shards().ids().map(entry).collect();
+        let data = home.host.effective_layout().ids().map(entry).collect();
         Self {
             home,
             sampler,
             data,
             deleted_counters: Mutex::default(),
-            incarnations: Mutex::default(),
+            ended_incarnations: Mutex::default(),
         }
     }
 
@@ -69,7 +69,7 @@ impl Replicas {
     }
 
     pub(crate) fn of_key(&self, key: &[u8]) -> Option<Arc<Replica>> {
-        self.get(self.home.host.shards().shard_of(key))
+        self.get(self.home.host.effective_layout().shard_of(key))
     }
 
     /// Returns the replicas that hold user keys, by shard id.
@@ -78,21 +78,22 @@ impl Replicas {
     }
 
     /// Returns all replicas but the home replica.
-    pub(crate) fn placed(&self) -> Vec<Arc<Replica>> {
-        self.data().into_iter().filter(|replica| replica.is_placed).collect()
+    pub(crate) fn all_but_home(&self) -> Vec<Arc<Replica>> {
+        self.data().into_iter().filter(|replica| replica.is_data_shard).collect()
     }
 
     /// Returns all replicas, the home replica last.
     pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
-        self.placed().into_iter().chain([Arc::clone(&self.home)]).collect()
+        self.all_but_home().into_iter().chain([Arc::clone(&self.home)]).collect()
     }
 
     /// Adds the replica of a launched data shard.
-    pub(crate) fn insert(&self, mut data: Guarded) -> Arc<Replica> {
-        let ended_incarnations = self.incarnations.lock().remove(&data.shard.config().shard);
-        data.shard.inherit_incarnations(ended_incarnations.unwrap_or_default());
+    pub(crate) fn insert(&self, mut guarded: Guarded) -> Arc<Replica> {
+        let ended_incarnations =
+            self.ended_incarnations.lock().remove(&guarded.shard.config().shard);
+        guarded.shard.inherit_incarnations(ended_incarnations.unwrap_or_default());
         let (host, durable) = (Arc::clone(&self.home.host), self.home.durable.clone());
-        let replica = Replica::new(host, data, durable, &self.sampler);
+        let replica = Replica::new(host, guarded, durable, &self.sampler);
         *self.data[usize::from(replica.id.0)].write() = Some(Arc::clone(&replica));
         apply_change_subscriptions(&replica);
         replica
@@ -102,7 +103,7 @@ impl Replicas {
     pub(crate) fn remove(&self, shard: ShardId) {
         let Some(replica) = self.get(shard) else { return };
         let ended_incarnations = replica.lock().shard().incarnations();
-        self.incarnations.lock().insert(shard, ended_incarnations);
+        self.ended_incarnations.lock().insert(shard, ended_incarnations);
         let mut deleted_counters = self.deleted_counters.lock();
         *deleted_counters = add_counters(&deleted_counters, replica.lock().shard().counters());
         *self.data[usize::from(shard.0)].write() = None;
@@ -150,7 +151,7 @@ impl Replicas {
     }
 
     /// Calls `visit` with each data shard. Returns the sum of their counters and those of deleted replicas.
-    pub(crate) fn count(&self, mut visit: impl FnMut(&Shard)) -> Counters {
+    pub(crate) fn visit_and_sum_counters(&self, mut visit: impl FnMut(&Shard)) -> Counters {
         // Held to the end, so that a replica that is being deleted counts exactly once.
         let deleted_counters = self.deleted_counters.lock();
         self.data().iter().fold(*deleted_counters, |sum, replica| {
@@ -167,7 +168,7 @@ impl Replicas {
             let guard = replica.lock();
             for (database, (keys, expiring)) in Database::all().zip(&mut counts) {
                 let (replica_keys, replica_expiring) =
-                    guard.shard().store().keys_in(database, wall);
+                    guard.shard().store().key_counts_in(database, wall);
                 (*keys, *expiring) = (*keys + replica_keys, *expiring + replica_expiring);
             }
         }
@@ -180,7 +181,7 @@ impl Replicas {
 /// It checks for subscribers under the shard's lock. Otherwise a watch that ends could find none, and then turn the
 /// events off just after a new watch has turned them on.
 fn apply_change_subscriptions(replica: &Replica) {
-    let (shard, host) = (&mut replica.lock().data.shard, &replica.host);
+    let (shard, host) = (&mut replica.lock().guarded.shard, &replica.host);
     shard.tell_changes(host.listeners.any_wants_changes() || host.change_queues.has_watches());
     shard.track_touched(host.change_queues.any(Query::is_mirror));
 }

@@ -42,7 +42,7 @@ impl Replica {
         };
         // A shard that still has a limit must also learn that the limit was lifted.
         if memory.is_limited() || data.shard.config().memory_bytes_max.is_some() {
-            data.shard.apply_budget(&memory.budget(), *published_usage.lock());
+            data.shard.apply_memory_budget(&memory.budget(), *published_usage.lock());
         }
         if self.reader.tracks_usage() {
             self.reader.track_usage(Some(self.host.now()));
@@ -55,8 +55,8 @@ impl Replica {
         let (memory, Some(published_usage)) = (&self.host.memory, &self.published_usage) else {
             return;
         };
-        // `placed` is set in a partitioned cluster, where a replica may be moving in or out, or already deleted.
-        let new_usage = match &data.placed {
+        // `data_shard` is set in a partitioned cluster, where a replica may be moving in or out, or already deleted.
+        let new_usage = match &data.data_shard {
             Some(placed) if placed.is_deleted() => Usage::default(),
             _ if !memory.is_limited() => return,
             placed => data.shard.memory_usage(placed.as_ref().is_none_or(|it| it.is_serving())),

@@ -40,7 +40,7 @@ use self::durable::Durable;
 use self::durable::unsynced::Unsynced;
 use self::events::EventLog;
 use self::inbox::Inbox;
-use self::placed::Placed;
+use self::placed::DataShardState;
 use self::recorder::Recorder;
 use self::sharing::Sharing;
 use self::timers::Deadlines;
@@ -56,7 +56,7 @@ use crate::protocol::lifecycle::budget::Usage;
 use crate::protocol::message::Envelope;
 use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::replica_state::ServiceState;
-use crate::protocol::order::Place;
+use crate::protocol::order::ExecutionSite;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::{Limit, Reader};
 use crate::task;
@@ -78,7 +78,7 @@ pub(crate) struct Replica {
     /// Notified after each message of a peer, which may have brought writes.
     message_received: Signal,
     /// Whether it is a data shard of a partitioned cluster.
-    pub(crate) is_placed: bool,
+    pub(crate) is_data_shard: bool,
     /// The shard behind its lock. Access it through `lock` or `handle`, which follow the rules in `guard`.
     shard: Mutex<Guarded>,
     /// The inputs that have arrived while the shard was locked.
@@ -91,7 +91,7 @@ pub(crate) struct Replica {
     sharing: Sharing,
     /// Decides whether a writer or a slow read gets the lock next.
     pub(crate) turns: turns::Turns,
-    /// A copy of [`Placed::serves_directly`] as of the last flush, which can be read without the lock.
+    /// A copy of [`DataShardState::serves_directly`] as of the last flush, which can be read without the lock.
     serves_directly: AtomicBool,
     /// This replica's part of the node's memory usage; `None` in the control shard.
     published_usage: Option<Mutex<Usage>>,
@@ -112,39 +112,39 @@ pub(crate) struct Guarded {
     pub(crate) shard: Shard,
     pub(crate) output: Output,
     /// The agent that executes routed requests and moves. Present only in a data shard of a partitioned cluster.
-    pub(crate) placed: Option<Placed>,
+    pub(crate) data_shard: Option<DataShardState>,
 }
 
 impl Replica {
-    /// Wraps a shard that has just been started. Any output that `data` already contains is flushed with the first
+    /// Wraps a shard that has just been started. Any output that `guarded` already contains is flushed with the first
     /// input.
     pub(crate) fn new(
         host: Arc<Host>,
-        mut data: Guarded,
+        mut guarded: Guarded,
         durable: Option<Arc<Durable>>,
         sampler: &Sampler,
     ) -> Arc<Self> {
-        let id = data.shard.config().shard;
-        let is_placed = data.placed.is_some();
+        let id = guarded.shard.config().shard;
+        let is_data_shard = guarded.data_shard.is_some();
         let holds_user_keys = id != CONTROL;
         if holds_user_keys {
             // The overlay is the gossip topology that an experiment may prescribe. Losses are the writes that lose a
             // conflict.
-            data.shard.use_overlay(host.overlay.clone());
-            data.shard.record_losses();
+            guarded.shard.use_overlay(host.overlay.clone());
+            guarded.shard.enable_loss_records();
         }
         // Internal writes, such as the roster's, are pushed even if eager pushes are off.
-        data.shard.always_push_internal_writes();
-        data.shard.use_transfers(&host.transfers);
+        guarded.shard.always_push_internal_writes();
+        guarded.shard.use_transfers(&host.transfers);
         let convergence = Convergence::new(&host, sampler, holds_user_keys);
         let replica = Arc::new_cyclic(|this| Self {
             id,
-            reader: data.shard.reader(),
+            reader: guarded.shard.reader(),
             durable,
             unsynced: Unsynced::default(),
             snapshot_bytes: AtomicU64::new(0),
             replies: Mailboxes::default(),
-            is_placed,
+            is_data_shard,
             message_received: Signal::new(),
             host,
             inbox: Inbox::default(),
@@ -154,10 +154,10 @@ impl Replica {
             serves_directly: AtomicBool::new(false),
             published_usage: holds_user_keys.then(Mutex::default),
             deadlines: Deadlines::new(),
-            event_log: EventLog::new(id, is_placed),
+            event_log: EventLog::new(id, is_data_shard),
             convergence,
             recorder: Recorder::default(),
-            shard: Mutex::new(data),
+            shard: Mutex::new(guarded),
             this: this.clone(),
         });
         if let Some(durable) = &replica.durable {
@@ -196,16 +196,16 @@ impl Replica {
     }
 
     /// Records a clean shutdown of this replica in the journal.
-    pub(crate) fn record_end(&self) {
+    pub(crate) fn record_shutdown(&self) {
         if self.durable.is_some() {
             self.lock_after_inbox().change(|shard, _, output| shard.end(output));
         }
     }
 
     /// Records a clean shutdown of this node, and closes its journal. Blocks.
-    pub(crate) fn end(&self) {
+    pub(crate) fn shut_down_journal(&self) {
         let Some(durable) = &self.durable else { return };
-        self.record_end();
+        self.record_shutdown();
         if !durable.is_open() {
             log::error!(
                 "the data directory lacks some of this node's writes: they are recovered from \
@@ -216,7 +216,7 @@ impl Replica {
     }
 
     /// Unlocks the data directory after a failed start.
-    pub(crate) fn abandon(&self) {
+    pub(crate) fn unlock_directory(&self) {
         if let Some(durable) = &self.durable {
             durable.close();
         }
@@ -244,13 +244,13 @@ impl Replica {
         self.durable.as_ref().is_none_or(|it| it.is_open()) && self.host.is_serving()
     }
 
-    /// Returns the reason why clients' writes are refused, if they are. `refuses_writes` supplies that reason, but may
+    /// Returns the reason why clients' writes are refused, if they are. `write_refusal` supplies that reason, but may
     /// have none for a node that is being closed. This function adds one for that case, and is cheap while writes are
     /// accepted.
     #[inline]
-    pub(crate) fn unwritable(&self) -> Option<String> {
+    pub(crate) fn unwritable_reason(&self) -> Option<String> {
         (!self.takes_writes())
-            .then(|| self.refuses_writes().unwrap_or_else(|| "the node is stopping".to_owned()))
+            .then(|| self.write_refusal().unwrap_or_else(|| "the node is stopping".to_owned()))
     }
 
     /// Reads a key at one instant. It first tries without the lock, with a `Limit` on the work. It repeats the read
@@ -292,7 +292,7 @@ impl Replica {
 
     /// Returns where this replica executes tasks now: locally, or through the log.
     #[inline]
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn execution_target(&self) -> ExecutionSite {
         self.state().service.into()
     }
 }

@@ -23,14 +23,14 @@ pub(crate) trait Outbox: Send + Sync {
 }
 
 /// The state that a data shard's replica has in addition to its [`Shard`].
-pub(crate) struct Placed {
+pub(crate) struct DataShardState {
     agent: ReplicaAgent,
     outbox: Weak<dyn Outbox>,
     /// Set when the replica is deleted. It only declines requests from then on.
     is_deleted: bool,
 }
 
-impl Placed {
+impl DataShardState {
     pub(crate) fn new(agent: ReplicaAgent, outbox: Weak<dyn Outbox>) -> Self {
         Self { agent, outbox, is_deleted: false }
     }
@@ -56,52 +56,53 @@ impl Replica {
     /// is busy.
     pub(crate) fn reconcile(&self, draft: &mut Draft) -> Option<ReplicaDisposition> {
         let mut guard = self.try_lock_briefly()?;
-        let (data, now) = (&mut *guard.data, self.host.now());
-        let disposition = self.with_agent(data, now, |agent, step| agent.reconcile(step, draft))?;
-        self.flush(data, now);
-        if let Some(placed) =
-            data.placed.as_mut().filter(|_| disposition == ReplicaDisposition::Delete)
+        let (guarded, now) = (&mut *guard.guarded, self.host.now());
+        let disposition =
+            self.with_agent(guarded, now, |agent, context| agent.reconcile(context, draft))?;
+        self.flush(guarded, now);
+        if let Some(data_shard) =
+            guarded.data_shard.as_mut().filter(|_| disposition == ReplicaDisposition::Delete)
         {
-            placed.is_deleted = true;
+            data_shard.is_deleted = true;
             self.serves_directly.store(false, Ordering::Release);
             self.durable.iter().for_each(|durable| durable.detach(self.id));
-            self.publish_memory(data);
-            self.publish_size(data);
+            self.publish_memory(guarded);
+            self.publish_snapshot_size(guarded);
         }
         Some(disposition)
     }
 
     /// Passes the agent a link that went up or down, or a routed message, and flushes the output.
-    pub(crate) fn handle_agent_event(&self, data: &mut Guarded, now: Time, event: Event) {
+    pub(crate) fn handle_agent_event(&self, guarded: &mut Guarded, now: Time, event: Event) {
         // For a routed batch, `comes_back` allows the shard to delay its pushes and send them together with later ones.
         // The replica's timer sends them when they are due.
-        data.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
+        guarded.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
         // Update the measurements of how long writes take to converge.
         match &event {
             Event::LinkDown(peer) => self.convergence.peer_lost(*peer),
-            Event::Message(router, Message::Batch(batch)) => {
-                self.sample_batch(&data.shard, now, *router, batch);
+            Event::Message(sender, Message::Batch(batch)) => {
+                self.sample_batch(&guarded.shard, now, *sender, batch);
             }
             _ => {}
         }
-        self.with_agent(data, now, |agent, step| agent.handle(step, event));
-        self.flush(data, now);
+        self.with_agent(guarded, now, |agent, context| agent.handle(context, event));
+        self.flush(guarded, now);
     }
 
     /// Completes the shard's output before a flush, with `Shard::finish`. If the replica has an agent, the agent makes
     /// that call, and this returns the messages that the agent wants to send.
-    pub(crate) fn complete_output(&self, data: &mut Guarded, now: Time) -> Vec<Outgoing> {
-        let Some(outgoing) = self.with_agent(data, now, ReplicaAgent::finish) else {
-            data.shard.finish(now, &mut data.output);
+    pub(crate) fn complete_output(&self, guarded: &mut Guarded, now: Time) -> Vec<Outgoing> {
+        let Some(outgoing) = self.with_agent(guarded, now, ReplicaAgent::finish) else {
+            guarded.shard.finish(now, &mut guarded.output);
             return Vec::new();
         };
-        data.output.comes_back = false;
+        guarded.output.comes_back = false;
         // A deleted replica's shard must not write or send anything more, so discard its output and the outcomes of its
-        // queued tasks (`answered`). The agent's messages still go out, except for those that confirm a durable copy
+        // queued tasks (`completed_outcomes`). The agent's messages still go out, except for those that confirm a durable copy
         // (`needs_sync`).
-        if data.placed.as_ref().is_some_and(|placed| placed.is_deleted) {
-            data.output.clear();
-            data.shard.answered().clear();
+        if guarded.data_shard.as_ref().is_some_and(|data_shard| data_shard.is_deleted) {
+            guarded.output.clear();
+            guarded.shard.completed_outcomes().clear();
             return outgoing.into_iter().filter(|it| !it.message.needs_sync()).collect();
         }
         outgoing
@@ -111,24 +112,24 @@ impl Replica {
     ///
     /// A message that confirms a durable copy (`needs_sync`) waits until all of the replica's records are durable
     /// instead. If the sync fails, that message is dropped, and replies to clients report an unknown outcome.
-    pub(crate) fn send_routed(
+    pub(crate) fn send_agent_messages(
         &self,
-        placed: &Placed,
+        data_shard: &DataShardState,
         shard: &Shard,
         wait_for: Option<Position>,
         outgoing: Vec<Outgoing>,
     ) {
-        let Some(outbox) = placed.outbox.upgrade().filter(|_| !outgoing.is_empty()) else {
+        let Some(outbox) = data_shard.outbox.upgrade().filter(|_| !outgoing.is_empty()) else {
             return;
         };
         self.sample_routed(shard, &outgoing);
         for Outgoing { to, message } in outgoing {
-            let wait_for = if message.needs_sync() { self.sync() } else { wait_for };
+            let wait_for = if message.needs_sync() { self.start_sync() } else { wait_for };
             let Some(position) = wait_for else {
                 outbox.send(to, self.id, message);
                 continue;
             };
-            let outbox = placed.outbox.clone();
+            let outbox = data_shard.outbox.clone();
             self.once_durable(position, move |replica, is_durable| {
                 let message = if is_durable { Some(message) } else { message.after_failed_sync() };
                 if let Some((outbox, message)) = outbox.upgrade().zip(message) {
@@ -143,14 +144,14 @@ impl Replica {
     #[inline]
     fn with_agent<T>(
         &self,
-        data: &mut Guarded,
+        guarded: &mut Guarded,
         now: Time,
         run: impl FnOnce(&mut ReplicaAgent, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
-        let Guarded { shard, output, placed } = data;
-        let agent = &mut placed.as_mut()?.agent;
+        let Guarded { shard, output, data_shard } = guarded;
+        let agent = &mut data_shard.as_mut()?.agent;
         // The reasons, if any, why all writes are refused, and why writes that add data are refused.
-        let (refusal, shortage) = (self.unwritable(), self.shortage());
+        let (refusal, shortage) = (self.unwritable_reason(), self.shortage_refusal());
         let is_stopping = refusal.is_some() && !self.host.is_serving();
         Some(run(
             agent,
@@ -159,9 +160,9 @@ impl Replica {
                 output,
                 now,
                 wall: wall(),
-                unwritable: refusal.as_deref(),
+                unwritable_reason: refusal.as_deref(),
                 is_stopping,
-                shortage: shortage.as_deref(),
+                shortage_reason: shortage.as_deref(),
             },
         ))
     }

@@ -113,18 +113,18 @@ impl Replica {
             let mut guard = self.lock();
             (submit(&mut guard, mailbox.token), guard.finish())
         };
-        self.complete(outcome, position, Some(mailbox)).await
+        self.await_outcome(outcome, position, Some(mailbox)).await
     }
 
-    /// Returns a task's outcome once the journal is durable up to `position`. `known` is the outcome if the shard has
+    /// Returns a task's outcome once the journal is durable up to `position`. `immediate_outcome` is the outcome if the shard has
     /// returned it at once. Otherwise this waits for it at `mailbox`.
-    pub(crate) async fn complete(
+    pub(crate) async fn await_outcome(
         &self,
-        known: Option<Outcome>,
+        immediate_outcome: Option<Outcome>,
         position: Option<Position>,
         mailbox: Option<Mailbox<'_, Outcome>>,
     ) -> Outcome {
-        let outcome = match (known, mailbox) {
+        let outcome = match (immediate_outcome, mailbox) {
             // The shard eventually answers every request, unless the node is closed.
             (None, Some(mailbox)) => mailbox.receive(mailbox.opened_at + REPLY_TIMEOUT).await,
             (outcome, _) => outcome,
@@ -132,7 +132,7 @@ impl Replica {
         // If the sync fails, the outcome is unknown: the write is not durable, but it is in memory and peers may have
         // it.
         if let Some(position) = position
-            && self.durable(position).await.is_err()
+            && self.wait_durable(position).await.is_err()
         {
             return Outcome::failed(Refusal::Unknown);
         }
@@ -169,16 +169,16 @@ impl Replica {
     /// anew for each origin.
     ///
     /// If eager pushes are off, this first starts a round to send the writes.
-    pub(crate) async fn is_copied(
+    pub(crate) async fn wait_until_copied(
         &self,
         vector: &VersionVector,
         deadline: impl Fn() -> Instant,
     ) -> bool {
         self.lock().change(|shard, now, output| shard.push_round_now(now, output));
-        for (origin, held) in vector.iter() {
+        for (origin, seqs) in vector.iter() {
             // `dense` is the highest sequence number without a gap before it.
-            let last = Dot { origin, seq: held.dense() };
-            if last.seq > 0 && self.wait(last, 1, Some(deadline())).await == 0 {
+            let last = Dot { origin, seq: seqs.dense() };
+            if last.seq > 0 && self.wait_for_copies(last, 1, Some(deadline())).await == 0 {
                 return false;
             }
         }
@@ -186,7 +186,12 @@ impl Replica {
     }
 
     /// Waits until `count` peers hold `dot` and all earlier dots of its origin. Returns how many have confirmed that.
-    pub(crate) async fn wait(&self, dot: Dot, count: usize, deadline: Option<Instant>) -> usize {
+    pub(crate) async fn wait_for_copies(
+        &self,
+        dot: Dot,
+        count: usize,
+        deadline: Option<Instant>,
+    ) -> usize {
         let mailbox = self.replies.open(ANSWERS_MAX);
         let mut copies = Copies::new(mailbox.token, dot);
         // With a count of 0, still give all peers one `RETRY_DELAY_MIN` to confirm, so that the result is meaningful.
@@ -216,17 +221,17 @@ impl Replica {
         let sent_at = Instant::now();
         let until = sent_at + within;
         let peers: BTreeSet<NodeId> = self.peers().collect();
-        let mut copies = usize::from(self.lock().shard().holds(dot));
-        if copies < enough {
+        let mut holder_count = usize::from(self.lock().shard().holds(dot));
+        if holder_count < enough {
             self.ask_peers(&mailbox, peers.iter().copied().collect(), Some(dot));
         }
-        let mut answered = BTreeMap::new();
-        while answered.len() < peers.len() && copies < enough {
+        let mut answers = BTreeMap::new();
+        while answers.len() < peers.len() && holder_count < enough {
             let Some(reply) = mailbox.receive(until).await else { break };
-            // `covers` says whether the peer holds the write.
-            if let Reply::Answer { peer, covers, .. } = reply {
-                answered.entry(peer).or_insert((covers, sent_at.elapsed()));
-                copies += usize::from(covers);
+            // `has_write` says whether the peer holds the write.
+            if let Reply::Answer { peer, covers: has_write, .. } = reply {
+                answers.entry(peer).or_insert((has_write, sent_at.elapsed()));
+                holder_count += usize::from(has_write);
             }
         }
         let guard = self.lock();
@@ -241,11 +246,11 @@ impl Replica {
             *node != self.host.id && (member.state == State::Active || peers.contains(node))
         });
         let others = others.map(|(node, member)| {
-            let answer = answered.get(&node);
+            let answer = answers.get(&node);
             Holder {
                 node,
                 name: member.name.clone(),
-                holds: answer.map(|(covers, _)| *covers),
+                holds: answer.map(|(has_write, _)| *has_write),
                 after: answer.map(|(_, after)| *after),
             }
         });
@@ -292,7 +297,7 @@ impl Replica {
     }
 
     /// Returns this node and its linked peers of the same generation.
-    pub(crate) fn reached(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn reachable_nodes(&self) -> BTreeSet<NodeId> {
         self.peers().chain([self.host.id]).collect()
     }
 

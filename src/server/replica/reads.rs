@@ -52,7 +52,7 @@ struct Subscriptions {
     /// The shards that each peer subscribes to, and when it last renewed.
     subscribers: BTreeMap<NodeId, (Vec<ShardId>, Time)>,
     /// At which peers and for which shards this node last subscribed, and when.
-    own: Option<(Vec<NodeId>, Vec<ShardId>, Time)>,
+    last_subscription: Option<(Vec<NodeId>, Vec<ShardId>, Time)>,
     /// The time by which the peers will have reported their popular keys. Set only if this node already had many keys
     /// when it first subscribed.
     reports_due_at: Option<Time>,
@@ -68,7 +68,7 @@ impl Subscriptions {
         shards: &[ShardId],
         has_many_keys: bool,
     ) -> bool {
-        match &self.own {
+        match &self.last_subscription {
             Some((last_peers, last_shards, renewed_at))
                 if last_peers == peers
                     && last_shards == shards
@@ -83,18 +83,18 @@ impl Subscriptions {
             }
             _ => {}
         }
-        self.own = Some((peers.to_vec(), shards.to_vec(), now));
+        self.last_subscription = Some((peers.to_vec(), shards.to_vec(), now));
         true
     }
 }
 
 /// A node's part in the exchange of reads.
-pub(super) struct Reads {
+pub(super) struct ReadReports {
     replicas: Arc<Replicas>,
     subscriptions: Mutex<Subscriptions>,
 }
 
-impl Reads {
+impl ReadReports {
     pub(super) fn new(replicas: Arc<Replicas>) -> Self {
         Self { replicas, subscriptions: Mutex::default() }
     }
@@ -105,36 +105,38 @@ impl Reads {
     }
 
     /// Renews this node's subscription and sends its reports. Returns whether reads are tracked.
-    pub(super) fn exchange(&self) -> bool {
+    pub(super) fn renew_and_report(&self) -> bool {
         let (host, replicas) = (&self.replicas.home.host, self.replicas.data());
         let shards: Vec<_> = replicas.iter().map(|replica| replica.id).collect();
         let mut subscriptions = self.subscriptions.lock();
         let (budget, now) = (host.memory.budget(), host.now());
         if budget.policy.is_lru() {
-            let peers = host.net().peers_speaking(LEVEL_22);
-            let has_many_keys = budget.exceeds(AWAIT_REPORTS_ABOVE_PERCENT);
+            let peers = host.net().peers_with_level_at_least(LEVEL_22);
+            let has_many_keys = budget.exceeds_percent(AWAIT_REPORTS_ABOVE_PERCENT);
             if subscriptions.renew(now, &peers, &shards, has_many_keys) {
                 let message = Message::Subscribe(shards.clone());
                 peers.iter().for_each(|peer| send(host, *peer, &message));
             }
         } else {
-            (subscriptions.own, subscriptions.reports_due_at) = (None, None);
+            (subscriptions.last_subscription, subscriptions.reports_due_at) = (None, None);
         }
         let subscribers = &mut subscriptions.subscribers;
         subscribers.retain(|_, (_, renewed_at)| now.since(*renewed_at) < SUBSCRIPTION_TIME);
         let bytes_per_shard = (REPORT_BYTES / shards.len().max(1)).max(SHARD_BYTES_MIN);
         let mut reads = Vec::new();
         for replica in &replicas {
-            let is_wanted =
-                subscribers.values().any(|(wanted, _)| wanted.binary_search(&replica.id).is_ok());
-            replica.reader.track_usage((is_wanted || budget.policy.is_lru()).then_some(now));
+            let has_subscriber = subscribers
+                .values()
+                .any(|(subscribed_shards, _)| subscribed_shards.binary_search(&replica.id).is_ok());
+            replica.reader.track_usage((has_subscriber || budget.policy.is_lru()).then_some(now));
             // The argument limits the bytes of keys that the store queues for the next report. It is 0 for a shard
             // without subscribers, which then queues no more keys.
-            let keys = replica.reader.take_reads(if is_wanted { bytes_per_shard } else { 0 });
+            let keys = replica.reader.take_reads(if has_subscriber { bytes_per_shard } else { 0 });
             reads.extend((!keys.is_empty()).then_some((replica.id, keys)));
         }
-        for (peer, (wanted, _)) in subscribers.iter() {
-            let report = reads.iter().filter(|(shard, _)| wanted.binary_search(shard).is_ok());
+        for (peer, (subscribed_shards, _)) in subscribers.iter() {
+            let report =
+                reads.iter().filter(|(shard, _)| subscribed_shards.binary_search(shard).is_ok());
             let report: Vec<_> = report.cloned().collect();
             if !report.is_empty() {
                 send(host, *peer, &Message::Report(report));
@@ -148,13 +150,13 @@ impl Reads {
         let host = &self.replicas.home.host;
         match msgpack::decode(frame) {
             Ok(Message::Subscribe(mut shards)) => {
-                shards.truncate(host.shards().shards());
+                shards.truncate(host.effective_layout().shards());
                 self.subscriptions.lock().subscribers.insert(peer, (shards, host.now()));
                 return true;
             }
             Ok(Message::Report(reads)) => {
                 for (shard, keys) in reads {
-                    self.replicas.get(shard).inspect(|it| it.reader.count_reads(&keys));
+                    self.replicas.get(shard).inspect(|it| it.reader.record_peer_reads(&keys));
                 }
             }
             Err(error) => host.drop_frame(peer, error),

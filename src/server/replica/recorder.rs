@@ -12,7 +12,7 @@ use crate::protocol::boundary::Send;
 use crate::protocol::id::NodeId;
 use crate::protocol::message::Message;
 use crate::protocol::shard::Shard;
-use crate::protocol::shard::narration::{Narration, Position, Slot, identity};
+use crate::protocol::shard::narration::{Narration, Position, Slot, pairing_id};
 use crate::protocol::time::Time;
 use crate::server::rpc::timeline::{Note, Timeline};
 
@@ -42,7 +42,7 @@ struct Recording {
     /// The start of the second that `RATE_MAX` is being counted in.
     window_start: Time,
     /// How much of `RATE_MAX` that second has used.
-    window_count: u32,
+    notes_in_window: u32,
     /// When the rate limit last dropped a note.
     skipped_at: Option<Time>,
     /// The last position that was recorded.
@@ -69,19 +69,19 @@ impl Recorder {
         recording.ends_at = now + RECORDING_TIME;
         // How many notes the viewer has not read. `None` for a new viewer, or for a cursor that is ahead of this
         // recording.
-        let unread = cursor.and_then(|cursor| recording.cursor.checked_sub(cursor));
+        let unread_count = cursor.and_then(|cursor| recording.cursor.checked_sub(cursor));
         let misses_notes =
-            unread.is_none_or(|unread| unread > recording.notes.len().min(notes_max) as u64);
+            unread_count.is_none_or(|count| count > recording.notes.len().min(notes_max) as u64);
         let cursor_before = recording.cursor;
         // The rate limit may have dropped the last change of position, so check for one now. A viewer that misses notes
         // needs the position in full. Forgetting the last one makes `record_position` add it again, with all of the
         // latest log slots.
         recording.position.take_if(|_| misses_notes);
         recording.record_position(now, shard);
-        let unread_now =
-            unread.unwrap_or(u64::MAX).saturating_add(recording.cursor - cursor_before);
+        let unread_count_now =
+            unread_count.unwrap_or(u64::MAX).saturating_add(recording.cursor - cursor_before);
         let first_index =
-            recording.notes.len().saturating_sub(unread_now.min(notes_max as u64) as usize);
+            recording.notes.len().saturating_sub(unread_count_now.min(notes_max as u64) as usize);
         let notes = recording.notes.iter().skip(first_index);
         Timeline {
             now: now.since(Time::START),
@@ -93,19 +93,19 @@ impl Recorder {
 
     /// Records a received message. Call it under the shard's lock, right before the message is handled, because viewers
     /// treat the next notes as its effect. The message's `identity` pairs this note with the sender's.
-    pub(super) fn received(&self, now: Time, from: NodeId, message: &Message) {
+    pub(super) fn record_received(&self, now: Time, from: NodeId, message: &Message) {
         self.record(now, |recording| {
-            recording.push(now, Note::Received { from, identity: identity(message) })
+            recording.push(now, Note::Received { from, identity: pairing_id(message) })
         });
     }
 
     /// Records the shard's position after an input, and the messages that it sends.
-    pub(super) fn handled(&self, now: Time, shard: &Shard, sends: &[Send]) {
+    pub(super) fn record_output(&self, now: Time, shard: &Shard, sends: &[Send]) {
         self.record(now, |recording| recording.record_position(now, shard));
         for Send { to, envelope, .. } in sends {
             self.record(now, |recording| {
                 let (identity, narration) =
-                    (identity(&envelope.message), Narration::of(&envelope.message, shard.mode()));
+                    (pairing_id(&envelope.message), Narration::of(&envelope.message, shard.mode()));
                 recording.push(now, Note::Sent { to: to.to_vec(), identity, narration });
             });
         }
@@ -120,10 +120,10 @@ impl Recorder {
             return self.is_on.store(false, Ordering::Relaxed);
         };
         if now.since(recording.window_start) >= Duration::from_secs(1) {
-            (recording.window_start, recording.window_count) = (now, 0);
+            (recording.window_start, recording.notes_in_window) = (now, 0);
         }
-        if recording.window_count < RATE_MAX {
-            recording.window_count += 1;
+        if recording.notes_in_window < RATE_MAX {
+            recording.notes_in_window += 1;
             write(recording);
         } else {
             recording.skipped_at = Some(now);
@@ -140,7 +140,7 @@ impl Recording {
             notes,
             cursor,
             window_start: now,
-            window_count: 0,
+            notes_in_window: 0,
             skipped_at: None,
             position: None,
         }
@@ -187,7 +187,8 @@ mod tests {
         let at = |seconds| Time::START + Duration::from_secs(seconds);
         let flood = |seconds| {
             let message = Message::Credit { round: RoundId(1) };
-            (0..2 * RATE_MAX).for_each(|_| recorder.received(at(seconds), NodeId(2), &message));
+            (0..2 * RATE_MAX)
+                .for_each(|_| recorder.record_received(at(seconds), NodeId(2), &message));
         };
         assert!(!recorder.is_on());
         let first = recorder.read(at(0), &shard, None, usize::MAX);

@@ -24,7 +24,7 @@ pub(super) struct Sharing {
     /// How many batches have left output that is not flushed.
     unflushed_batches: AtomicUsize,
     /// How many flushes have included output that a batch had left.
-    flushes: AtomicU64,
+    flush_count: AtomicU64,
     /// The highest journal position that any of those flushes has returned. A batch's replies wait until the journal is
     /// durable up to there, because another thread may have flushed its output.
     wait_position: AtomicU64,
@@ -32,7 +32,7 @@ pub(super) struct Sharing {
     has_wakers: AtomicBool,
 }
 
-/// A handle on the output that a batch has left unflushed: the value of `Sharing::flushes` at that time. Once the
+/// A handle on the output that a batch has left unflushed: the value of `Sharing::flush_count` at that time. Once the
 /// counter has risen, the output has been flushed.
 #[derive(Clone, Copy)]
 pub(crate) struct Unflushed(u64);
@@ -45,13 +45,15 @@ impl Sharing {
         if !self.is_pending(earlier) {
             self.unflushed_batches.fetch_add(1, Ordering::Relaxed);
         }
-        Unflushed(self.flushes.load(Ordering::Relaxed))
+        Unflushed(self.flush_count.load(Ordering::Relaxed))
     }
 
     /// Whether `output` still awaits its flush.
     #[inline]
     fn is_pending(&self, output: Option<Unflushed>) -> bool {
-        output.is_some_and(|Unflushed(flushes)| flushes == self.flushes.load(Ordering::Acquire))
+        output.is_some_and(|Unflushed(flush_count)| {
+            flush_count == self.flush_count.load(Ordering::Acquire)
+        })
     }
 
     /// Records a flush of the shard, which includes the output of all batches. `wait_for` is the journal position that
@@ -61,7 +63,7 @@ impl Sharing {
         if self.unflushed_batches.load(Ordering::Relaxed) > 0 {
             self.unflushed_batches.store(0, Ordering::Relaxed);
             self.wait_position.fetch_max(wait_for.unwrap_or_default().0, Ordering::Relaxed);
-            self.flushes.fetch_add(1, Ordering::Release);
+            self.flush_count.fetch_add(1, Ordering::Release);
         }
     }
 
@@ -81,14 +83,14 @@ impl Replica {
     /// output, which alone causes no flush. Call it before any work that may take long, because the other batches'
     /// replies wait for the flush. If it flushes, returns the journal position that replies must wait for.
     #[inline]
-    pub(crate) fn flush_others(
+    pub(crate) fn flush_other_batches(
         &self,
-        data: &mut Guarded,
+        guarded: &mut Guarded,
         own: Option<Unflushed>,
     ) -> Option<Position> {
         let own_count = usize::from(self.sharing.is_pending(own));
         let has_others = self.sharing.unflushed_batches.load(Ordering::Relaxed) > own_count;
-        has_others.then(|| self.flush(data, data.shard.state().now()))?
+        has_others.then(|| self.flush(guarded, guarded.shard.state().now()))?
     }
 
     /// Flushes a batch's output, or waits until another thread has done so. Returns the journal position that the

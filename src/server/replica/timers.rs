@@ -28,7 +28,7 @@ pub(super) struct Deadlines {
     /// When the shard wants to be woken.
     wake_at: AtomicU64,
     /// When its batched pushes are due.
-    pushes_due: AtomicU64,
+    pushes_due_at: AtomicU64,
     wakeup: Wakeup,
 }
 
@@ -36,7 +36,7 @@ impl Deadlines {
     pub(super) fn new() -> Self {
         Self {
             wake_at: AtomicU64::new(NEVER),
-            pushes_due: AtomicU64::new(NEVER),
+            pushes_due_at: AtomicU64::new(NEVER),
             wakeup: Wakeup::new(),
         }
     }
@@ -48,22 +48,22 @@ impl Deadlines {
     #[inline]
     pub(super) fn set(
         &self,
-        pushes_due: Option<Time>,
+        pushes_due_at: Option<Time>,
         wake_at: Option<Time>,
         timer_sends_pushes: bool,
     ) {
-        let pushes_due = pushes_due.map_or(NEVER, Time::as_nanos);
-        self.pushes_due.store(pushes_due, Ordering::Release);
+        let pushes_due_at = pushes_due_at.map_or(NEVER, Time::as_nanos);
+        self.pushes_due_at.store(pushes_due_at, Ordering::Release);
         let wake_at = wake_at.map_or(NEVER, Time::as_nanos);
-        let wake_at = if timer_sends_pushes { wake_at.min(pushes_due) } else { wake_at };
+        let wake_at = if timer_sends_pushes { wake_at.min(pushes_due_at) } else { wake_at };
         self.wake_at.store(wake_at, Ordering::SeqCst);
         self.wakeup.request(wake_at);
     }
 
     /// Returns when the batched pushes are due, if there are any.
     #[inline]
-    pub(super) fn pushes_due(&self) -> Option<u64> {
-        Some(self.pushes_due.load(Ordering::Acquire)).filter(|due| *due != NEVER)
+    pub(super) fn pushes_due_at(&self) -> Option<u64> {
+        Some(self.pushes_due_at.load(Ordering::Acquire)).filter(|due| *due != NEVER)
     }
 
     /// Wakes the timer task, which ends if the host is closed.
@@ -108,7 +108,7 @@ pub(super) async fn run_timer(replica: Weak<Replica>) {
         let deadline = replica.host.instant(wake_at);
         let may_be_late = deadline > Some(Instant::now() + FINE_WAIT_MAX)
             || replica.state().service == ServiceState::Propose
-            || deadlines.pushes_due.load(Ordering::Acquire) == wake_at;
+            || deadlines.pushes_due_at.load(Ordering::Acquire) == wake_at;
         drop(replica);
         let woken = async {
             match deadline {
@@ -135,9 +135,9 @@ pub(super) async fn run_transfers(replica: Weak<Replica>) {
         if replica.inbox.has_stalled_input(&mut enqueued_before) {
             host.send_packets(host.transfers.report_busy(host.now()));
         }
-        // `is_placed` marks a data shard of a partitioned cluster. Only the home replica lacks it, so this runs once
+        // `is_data_shard` marks a data shard of a partitioned cluster. Only the home replica lacks it, so this runs once
         // per node.
-        if !replica.is_placed
+        if !replica.is_data_shard
             && let Some(net) = host.net.get()
         {
             host.send_packets(host.transfers.read_links(host.now(), &net.take_readings()));

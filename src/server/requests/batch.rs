@@ -22,7 +22,7 @@ use crate::protocol::cluster::split::{self, Split};
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::id::ShardId;
 use crate::protocol::operation::{Keys, Moment, Operation};
-use crate::protocol::order::{self, Access, Path, Place};
+use crate::protocol::order::{self, Access, ExecutionSite, Path};
 use crate::protocol::store::prefetch::{PrefetchHint, prefetch};
 use crate::protocol::store::{Limit, Reader};
 use crate::protocol::strong::event::Submission;
@@ -64,9 +64,9 @@ pub(crate) struct Batch<'a> {
     /// How many tasks may have written.
     possible_writes: u64,
     /// How many commands were executed since the last flush.
-    commands: u64,
+    commands_since_flush: u64,
     /// The id of the client that submitted the last task that needed the lock.
-    last_client: u64,
+    last_client_id: u64,
     /// The cached result of `is_disk_behind`.
     is_disk_behind: Option<bool>,
 }
@@ -83,39 +83,41 @@ impl Submitted {
 }
 
 impl<'a> Batch<'a> {
-    /// Starts a batch. `thread` is the event loop that runs it, if any.
+    /// Starts a batch. `event_loop` is the event loop that runs it, if any.
     ///
     /// On an event loop, a task fails with `Busy` if another thread has the lock. Any other batch waits for the lock.
     ///
     /// The shard may delay an event loop's pushes, to send them together with those of the loop's next batch. In case
     /// no batch follows, the loop must call `Replica::flush_pushes_if_due`.
-    pub(crate) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
+    pub(crate) fn new(replicas: &'a OwnReplicas<'a>, event_loop: Option<&'a EventThread>) -> Self {
         Self {
             requests: replicas.requests,
             now: wall(),
             replicas,
-            locks: Locks::new(replicas, thread),
+            locks: Locks::new(replicas, event_loop),
             outbound: Outbound::default(),
             possible_writes: 0,
-            commands: 0,
-            last_client: 0,
+            commands_since_flush: 0,
+            last_client_id: 0,
             is_disk_behind: None,
         }
     }
 
     /// Returns where a task would execute, before its keys are known. In a partitioned cluster that is always `Remote`.
-    /// Otherwise it is `Local` while the replica serves in eventual mode, and `Logged` at other times. A mode switch
+    /// Otherwise it is `Local` while the replica serves in eventual mode, and `Queueing` at other times. A mode switch
     /// may change the result, unless the shard is locked.
     #[inline]
-    pub(crate) fn place(&self) -> Place {
-        self.replicas.partition.map_or_else(|| self.requests.home.place(), |_| Place::Remote)
+    pub(crate) fn execution_target(&self) -> ExecutionSite {
+        self.replicas
+            .partition
+            .map_or_else(|| self.requests.home.execution_target(), |_| ExecutionSite::Remote)
     }
 
     /// Returns this node's replica of `key`, unless tasks for it have to be routed.
     #[inline]
     pub(crate) fn replica_of(&self, key: &[u8]) -> Option<BatchReplica<'a>> {
         match self.replicas.partition {
-            Some(partition) => self.replicas.placed(partition.layout.shard_of(key)),
+            Some(partition) => self.replicas.direct_replica(partition.layout.shard_of(key)),
             None => Some(self.replicas.home()),
         }
     }
@@ -135,20 +137,20 @@ impl<'a> Batch<'a> {
         *self.is_disk_behind.get_or_insert_with(|| self.requests.home.is_disk_behind())
     }
 
-    /// Submits a task. `token` is called to get a token if the outcome may come later.
+    /// Submits a task. `new_token` is called to get a token if the outcome may come later.
     #[inline]
     pub(crate) fn submit(
         &mut self,
         client: Client,
         task: &Task<'_>,
-        token: impl FnOnce() -> Token,
+        new_token: impl FnOnce() -> Token,
     ) -> Result<Submitted, Busy> {
         let Some(layout) = self.replicas.partition.map(|it| it.layout) else {
             let home = self.replicas.home();
             return match path_of(home, client, task) {
                 Path::Read => self.read_locally(home, task).map(Submitted::Done),
                 Path::Set | Path::Execute | Path::Queue | Path::Route => {
-                    self.execute(home, client, task, token)
+                    self.execute(home, client, task, new_token)
                 }
             };
         };
@@ -160,15 +162,15 @@ impl<'a> Batch<'a> {
             return Ok(Submitted::Done(outcome));
         }
         // Otherwise `outbound` offers each part to the closure, and keeps those that get no outcome there for routing.
-        let (token, mut outbound) = (token(), std::mem::take(&mut self.outbound));
+        let (token, mut outbound) = (new_token(), std::mem::take(&mut self.outbound));
         let outcome =
             outbound.add(client.id, client.accepts_stale, token, (task, parts), |shard, part| {
-                let local = self.replicas.placed(shard)?;
+                let local = self.replicas.direct_replica(shard)?;
                 if matches!(part.step, Step::Operation(Operation::Keys(Keys::All { .. }))) {
                     // If the shard is busy, a routed task waits in the replica's inbox, and the thread with the lock
                     // runs it when it unlocks. `KEYS` is slow, and would stall that thread's clients. So wait for the
                     // lock, and run it on this thread.
-                    self.locks.wait_for(local);
+                    self.locks.lock_blocking(local);
                 }
                 // Route this part if its shard is busy. Returning `Busy` would make the caller repeat the whole task,
                 // of which other parts may already have been executed.
@@ -190,7 +192,7 @@ impl<'a> Batch<'a> {
         client: Client,
         task: &Task<'_>,
     ) -> Result<Option<Outcome>, Busy> {
-        let Some(local) = self.replicas.placed(shard) else { return Ok(None) };
+        let Some(local) = self.replicas.direct_replica(shard) else { return Ok(None) };
         // Restrict the task to the shard's hash slots.
         let task = &*split::confine_to_shard(layout, shard, Cow::Borrowed(task));
         let mut outcome = match path_of(local, client, task) {
@@ -213,13 +215,13 @@ impl<'a> Batch<'a> {
     }
 
     /// Locks a replica, and returns whether a write may be executed there directly. That is always so in an
-    /// unpartitioned cluster, which has no routes. A replica of a partitioned cluster (`is_placed`) must still serve
+    /// unpartitioned cluster, which has no routes. A replica of a partitioned cluster (`is_data_shard`) must still serve
     /// directly, accept writes and have enough disk space. Otherwise the write is routed, so that another replica can
     /// take it.
     #[inline]
     fn lock_for_direct_write(&mut self, local: BatchReplica<'a>) -> Result<bool, Busy> {
         let guard = self.locks.lock_for_brief_work(local).ok_or(Busy)?;
-        Ok(!local.replica.is_placed
+        Ok(!local.replica.is_data_shard
             || local.replica.serves_directly()
                 && guard.takes_writes()
                 && !guard.is_short_of_space())
@@ -228,7 +230,8 @@ impl<'a> Batch<'a> {
     /// Answers a read from the replica's own data. A read that does not name its keys, such as `KEYS`, takes the lock.
     #[inline]
     fn read_locally(&mut self, local: BatchReplica<'a>, task: &Task<'_>) -> Result<Outcome, Busy> {
-        let read = |reader: &Reader, limit: &Limit, now| task.read(reader, limit, moment_at(now));
+        let read =
+            |reader: &Reader, limit: &Limit, now| task.read_unlocked(reader, limit, moment_at(now));
         if !task.step.needs_whole_store()
             && let Some(performed) = self.read(local, || task.stored_keys(), read)?
         {
@@ -245,11 +248,11 @@ impl<'a> Batch<'a> {
         local: BatchReplica<'a>,
         client: Client,
         task: &Task<'_>,
-        token: impl FnOnce() -> Token,
+        new_token: impl FnOnce() -> Token,
     ) -> Result<Submitted, Busy> {
         self.locks.lock(local, client.is_brief).ok_or(Busy)?;
         self.possible_writes += 1;
-        let is_new_client = std::mem::replace(&mut self.last_client, client.id) != client.id;
+        let is_new_client = std::mem::replace(&mut self.last_client_id, client.id) != client.id;
         let (guard, moment) = self.lock_with_moment(local)?;
         // A task is queued, and gets its outcome later, if the replica does not serve in eventual mode (`is_direct`) or
         // if the task parks a blocked client (`Step::Wait`). The mode cannot change while the shard is locked.
@@ -257,11 +260,13 @@ impl<'a> Batch<'a> {
         if is_new_client && is_queued {
             // Only the tasks of one client must stay in order. Tell the shard that the previous client's tasks end
             // here, so that this client's may overtake them.
-            guard.change(|shard, _, _| shard.next_client());
+            guard.change(|shard, _, _| shard.begin_next_client());
         }
-        let token = if is_queued { token() } else { Token::default() };
-        let submission =
-            Submission { in_order: client.is_writing, ..Submission::new(token, task, moment) };
+        let token = if is_queued { new_token() } else { Token::default() };
+        let submission = Submission {
+            is_behind_write: client.run_began_with_write,
+            ..Submission::new(token, task, moment)
+        };
         Ok(Submitted::new(token, guard.submit(submission)))
     }
 
@@ -334,14 +339,14 @@ impl<'a> Batch<'a> {
     }
 
     /// Waits for the home replica's lock, unless the batch already has it.
-    pub(crate) fn lock(&mut self) -> &mut ShardGuard<'a> {
+    pub(crate) fn lock_home(&mut self) -> &mut ShardGuard<'a> {
         self.possible_writes += 1;
-        self.locks.wait_for(self.replicas.home())
+        self.locks.lock_blocking(self.replicas.home())
     }
 
     /// Takes the home replica's lock, or fails while another thread has it. Call it before a command that would
     /// otherwise wait for that lock.
-    pub(crate) fn ensure_free(&mut self) -> Result<(), Busy> {
+    pub(crate) fn try_lock_home(&mut self) -> Result<(), Busy> {
         self.locks.lock_for_brief_work(self.replicas.home()).map(drop).ok_or(Busy)
     }
 
@@ -352,30 +357,32 @@ impl<'a> Batch<'a> {
 
     /// Returns how many times the batch has unlocked. If two calls return the same number, the lock was not released in
     /// between, so the tasks submitted in between keep their order in the log.
-    pub(crate) fn lock_number(&self) -> u64 {
-        self.locks.unlocks
+    pub(crate) fn unlock_count(&self) -> u64 {
+        self.locks.unlock_count
     }
 
     /// Counts executed commands, and unlocks after `BATCH_COMMANDS_MAX`. It does not unlock if the commands go through
-    /// the log (`Place::Logged`), because they keep their order there only while the batch keeps the lock.
+    /// the log (`ExecutionSite::Queueing`), because they keep their order there only while the batch keeps the lock.
     #[inline]
-    pub(crate) fn count(&mut self, commands: u64) {
-        self.commands += commands;
-        if self.commands >= BATCH_COMMANDS_MAX && self.place() != Place::Logged {
+    pub(crate) fn count_commands(&mut self, commands: u64) {
+        self.commands_since_flush += commands;
+        if self.commands_since_flush >= BATCH_COMMANDS_MAX
+            && self.execution_target() != ExecutionSite::Queueing
+        {
             self.unlock();
         }
     }
 
     /// Unlocks after [`BATCH_TIME_MAX`].
     pub(crate) fn unlock_if_slow(&mut self) {
-        if self.locks.age() >= BATCH_TIME_MAX {
+        if self.locks.unflushed_age() >= BATCH_TIME_MAX {
             self.unlock();
         }
     }
 
     /// Flushes and unlocks. The next task locks its shard again.
     pub(crate) fn unlock(&mut self) {
-        self.commands = 0;
+        self.commands_since_flush = 0;
         self.locks.flush();
     }
 
@@ -402,7 +409,7 @@ impl<'a> Batch<'a> {
 
 #[inline]
 fn path_of(local: BatchReplica<'_>, client: Client, task: &Task<'_>) -> Path {
-    order::path(Access::of(task), client.accepts_stale, local.replica.place())
+    order::path(Access::of(task), client.accepts_stale, local.replica.execution_target())
 }
 
 /// Returns a task's time and random seed (`dice`).

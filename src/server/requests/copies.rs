@@ -73,17 +73,17 @@ impl Backoff {
 }
 
 impl Requests {
-    /// Waits until each write has `count` copies in addition to the first, or until `deadline`. Returns the lowest
+    /// Waits until each write has `wanted_copies` copies in addition to the first, or until `deadline`. Returns the lowest
     /// number of additional copies. If `writes` is empty, every live replica counts as a copy, and the result is that
     /// of the shard with the fewest.
     pub(crate) async fn wait_copies(
         &self,
         writes: &[Written],
-        count: usize,
+        wanted_copies: usize,
         deadline: Option<Instant>,
     ) -> usize {
         let wait = |write: &Written| {
-            Box::pin(self.wait_copies_of(write.shard, write.dot, count, deadline))
+            Box::pin(self.wait_copies_of(write.shard, write.dot, wanted_copies, deadline))
         };
         let (mut waits, mut fewest) = (writes.iter().map(wait).collect::<Vec<_>>(), None);
         // Run all waits concurrently, and keep the lowest result.
@@ -99,7 +99,8 @@ impl Requests {
         let mut backoff = Backoff::until(deadline);
         while fewest.is_none() {
             let extra_copies = self.router.fewest_replicas().saturating_sub(1);
-            fewest = (extra_copies >= count || !backoff.pause().await).then_some(extra_copies);
+            fewest =
+                (extra_copies >= wanted_copies || !backoff.pause().await).then_some(extra_copies);
         }
         fewest.unwrap_or_default()
     }
@@ -176,7 +177,7 @@ impl Requests {
                 time_limit,
                 Box::pin(host.timed_command(holder.node, Some(shard), arrival_query)),
             );
-            let arrival = call.await.ok().and_then(|it| it.arrival());
+            let arrival = call.await.ok().and_then(|it| it.arrived_at());
             if holder.holds.is_none() && arrival.is_some() {
                 (holder.holds, holder.after) = (Some(true), Some(began.elapsed()));
             }
@@ -190,18 +191,22 @@ impl Requests {
         &self,
         shard: ShardId,
         dot: Dot,
-        count: usize,
+        wanted_copies: usize,
         deadline: Option<Instant>,
     ) -> usize {
         let (mut backoff, mut extra_copies) = (Backoff::until(deadline), 0);
-        // The survey stops at `enough` copies, including the first. With a `count` of 0 the caller wants to know how
+        // The survey stops at `enough` copies, including the first. With a `wanted_copies` of 0 the caller wants to know how
         // many copies there are, so the survey must not stop early.
-        let enough = if count == 0 { usize::MAX } else { count.saturating_add(1) };
+        let enough = if wanted_copies == 0 { usize::MAX } else { wanted_copies.saturating_add(1) };
         loop {
-            let copies = match self.answering_replica(shard).filter(|_| count > 0) {
+            let copies = match self.answering_replica(shard).filter(|_| wanted_copies > 0) {
                 Some(replica) => {
-                    let peer_copies =
-                        self.while_answering(shard, replica.wait(dot, count, deadline)).await;
+                    let peer_copies = self
+                        .while_answering(
+                            shard,
+                            replica.wait_for_copies(dot, wanted_copies, deadline),
+                        )
+                        .await;
                     peer_copies.unwrap_or(0) + usize::from(replica.lock().shard().holds(dot))
                 }
                 None => {
@@ -211,7 +216,7 @@ impl Requests {
             };
             // The deadline may have cut this attempt short, so keep the highest count so far.
             extra_copies = copies.saturating_sub(1).max(extra_copies);
-            if extra_copies >= count || !backoff.pause().await {
+            if extra_copies >= wanted_copies || !backoff.pause().await {
                 return extra_copies;
             }
         }

@@ -40,7 +40,7 @@ impl Requests {
             Err(_) if slices.written.last().is_some() => Outcome::failed(Failure::FlushInterrupted),
             Err(failure) => Outcome::failed(failure),
         };
-        outcome.with(slices.written.all())
+        outcome.with_writes(slices.written.all())
     }
 }
 
@@ -50,7 +50,8 @@ impl SlicedFlush<'_> {
         let sizes: Vec<_> = sizes.iter().map(|task| (self.client, task)).collect();
         let mut non_empty = Vec::new();
         for (database, size) in which.databases().zip(self.requests.submit_all(&sizes).await) {
-            non_empty.extend((size.checked()? != Answer::Integer(0)).then_some(database));
+            non_empty
+                .extend((size.into_checked_answer()? != Answer::Integer(0)).then_some(database));
         }
         for database in non_empty {
             let mut cursor = Some(0);
@@ -86,7 +87,7 @@ impl SlicedFlush<'_> {
     async fn submit(&mut self, task: &Task<'_>) -> Result<Answer, Failure> {
         let outcome = self.requests.submit(self.client, task).await;
         self.written.record(&outcome);
-        outcome.checked()
+        outcome.into_checked_answer()
     }
 }
 

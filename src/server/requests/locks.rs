@@ -49,10 +49,10 @@ pub(crate) struct OwnReplicas<'a> {
     home: BatchState,
     /// In a partitioned cluster, the data replicas by shard id, each looked up on first use. The inner `None` means
     /// that the node has no replica that it can use directly.
-    placed: Box<[OnceCell<Option<PlacedReplica>>]>,
+    data_replicas: Box<[OnceCell<Option<DataReplica>>]>,
 }
 
-type PlacedReplica = (Arc<Replica>, BatchState);
+type DataReplica = (Arc<Replica>, BatchState);
 
 /// A batch's state for one replica.
 #[derive(Default)]
@@ -60,12 +60,12 @@ struct BatchState {
     /// Set if the batch has unlocked this replica without flushing its output.
     unflushed: Cell<Option<Unflushed>>,
     /// The last write that has not been reported to the shard's route.
-    written: Cell<Option<Written>>,
+    unreported_write: Cell<Option<Written>>,
     /// Whether the batch has stopped using this replica directly. It never goes back, because a task that runs directly
     /// could overtake an earlier one that is still on its way through the route.
-    is_routed: Cell<bool>,
+    uses_route: Cell<bool>,
     /// Whether the batch has already failed to get this lock. It then does not spin for it again.
-    was_busy: Cell<bool>,
+    has_failed_to_lock: Cell<bool>,
 }
 
 /// One of the node's own replicas, with the batch's state for it. Parameters of this type are named `local`.
@@ -95,7 +95,7 @@ pub(super) struct Locks<'a> {
     locked_since: Option<Time>,
     /// How often the batch has released a lock. While this number stays the same, no other batch's tasks can come
     /// between its own.
-    pub(super) unlocks: u64,
+    pub(super) unlock_count: u64,
     /// The journal position that must be durable before the batch's replies are sent.
     wait_position: Option<Position>,
 }
@@ -103,8 +103,14 @@ pub(super) struct Locks<'a> {
 impl<'a> OwnReplicas<'a> {
     pub(crate) fn new(requests: &'a Requests) -> Self {
         let partition = requests.router.partition();
-        let placed = (0..partition.map_or(0, |it| it.layout.shards())).map(|_| OnceCell::new());
-        Self { requests, partition, home: BatchState::default(), placed: placed.collect() }
+        let data_replicas =
+            (0..partition.map_or(0, |it| it.layout.shards())).map(|_| OnceCell::new());
+        Self {
+            requests,
+            partition,
+            home: BatchState::default(),
+            data_replicas: data_replicas.collect(),
+        }
     }
 
     #[inline]
@@ -114,11 +120,12 @@ impl<'a> OwnReplicas<'a> {
 
     /// Returns the replica of a data shard, unless tasks for it have to be routed.
     #[inline]
-    pub(super) fn placed(&self, shard: ShardId) -> Option<BatchReplica<'_>> {
+    pub(super) fn direct_replica(&self, shard: ShardId) -> Option<BatchReplica<'_>> {
         let find = || Some((self.partition?.direct_replica(shard)?, BatchState::default()));
-        let (replica, state) = self.placed[usize::from(shard.0)].get_or_init(find).as_ref()?;
-        state.is_routed.set(state.is_routed.get() || !replica.serves_directly());
-        (!state.is_routed.get()).then_some(BatchReplica { replica, state })
+        let (replica, state) =
+            self.data_replicas[usize::from(shard.0)].get_or_init(find).as_ref()?;
+        state.uses_route.set(state.uses_route.get() || !replica.serves_directly());
+        (!state.uses_route.get()).then_some(BatchReplica { replica, state })
     }
 
     /// Remembers a task's write, to report it to the shard's route at the next flush. Reporting a write implies the
@@ -127,23 +134,23 @@ impl<'a> OwnReplicas<'a> {
     #[inline]
     pub(super) fn record_write(&self, local: BatchReplica<'_>, outcome: &Outcome) {
         if let Some((partition, new)) = self.partition.zip(outcome.written.last())
-            && let Some(old) = local.state.written.replace(Some(*new))
+            && let Some(old) = local.state.unreported_write.replace(Some(*new))
             && old.dot.origin != new.dot.origin
         {
-            partition.wrote_directly(old);
+            partition.record_direct_write(old);
         }
     }
 
     fn used_replicas(&self) -> impl Iterator<Item = BatchReplica<'_>> {
-        let placed = self.placed.iter().filter_map(|it| it.get()?.as_ref());
-        placed.map(|(replica, state)| BatchReplica { replica, state }).chain([self.home()])
+        let data_replicas = self.data_replicas.iter().filter_map(|it| it.get()?.as_ref());
+        data_replicas.map(|(replica, state)| BatchReplica { replica, state }).chain([self.home()])
     }
 }
 
 impl BatchReplica<'_> {
     /// Sends the batch's further tasks for this shard through its route.
     pub(super) fn use_route(self) {
-        self.state.is_routed.set(true);
+        self.state.uses_route.set(true);
     }
 }
 
@@ -155,7 +162,7 @@ impl<'a> Locks<'a> {
             held: None,
             has_read: false,
             locked_since: None,
-            unlocks: 0,
+            unlock_count: 0,
             wait_position: None,
         }
     }
@@ -198,7 +205,7 @@ impl<'a> Locks<'a> {
     /// during the previous read, the lock is *reserved* for writers, and this read waits for its turn.
     pub(super) fn lock_to_read(&mut self, local: BatchReplica<'a>) -> Option<&mut ShardGuard<'a>> {
         let Replica { turns, host, .. } = local.replica;
-        while !self.holds(local) {
+        while !self.holds_lock_of(local) {
             if !turns.is_reserved_for_writers(host) {
                 // Do not flush the other batches' output yet. The last line does that, once this read is sure to keep
                 // the lock.
@@ -227,7 +234,7 @@ impl<'a> Locks<'a> {
     }
 
     #[inline]
-    fn holds(&self, local: BatchReplica<'a>) -> bool {
+    fn holds_lock_of(&self, local: BatchReplica<'a>) -> bool {
         self.held.as_ref().is_some_and(|(held, _)| std::ptr::eq(held.replica, local.replica))
     }
 
@@ -235,7 +242,7 @@ impl<'a> Locks<'a> {
     #[inline]
     fn take_guard(&mut self) -> Option<(BatchReplica<'a>, ShardGuard<'a>)> {
         let (local, guard) = self.held.take()?;
-        self.unlocks += 1;
+        self.unlock_count += 1;
         if std::mem::take(&mut self.has_read) {
             local.replica.turns.end_read(local.replica.host.now());
         }
@@ -243,7 +250,7 @@ impl<'a> Locks<'a> {
     }
 
     /// Waits for the lock, even on an event loop.
-    pub(super) fn wait_for(&mut self, local: BatchReplica<'a>) -> &mut ShardGuard<'a> {
+    pub(super) fn lock_blocking(&mut self, local: BatchReplica<'a>) -> &mut ShardGuard<'a> {
         let (event_loop, is_brief) = (None, false);
         self.lock_as(event_loop, local, is_brief, Purpose::Write)
             .expect("only an event loop does not wait")
@@ -259,7 +266,7 @@ impl<'a> Locks<'a> {
         is_brief: bool,
         purpose: Purpose,
     ) -> Option<&mut ShardGuard<'a>> {
-        if !self.holds(local) {
+        if !self.holds_lock_of(local) {
             self.unlock_unflushed();
             let now = *self.locked_since.get_or_insert_with(|| local.replica.host.now());
             // `try_lock_for_batch` takes the exclusive lock, but leaves earlier batches' output unflushed.
@@ -274,9 +281,9 @@ impl<'a> Locks<'a> {
         }
         let (_, guard) = self.held.as_mut()?;
         if !is_brief {
-            self.wait_position = self
-                .wait_position
-                .max(local.replica.flush_others(&mut guard.data, local.state.unflushed.get()));
+            self.wait_position = self.wait_position.max(
+                local.replica.flush_other_batches(&mut guard.guarded, local.state.unflushed.get()),
+            );
         }
         Some(guard)
     }
@@ -300,7 +307,7 @@ impl<'a> Locks<'a> {
     }
 
     /// Returns the time since the first lock after the last flush. No unflushed output of the batch is older.
-    pub(super) fn age(&self) -> Duration {
+    pub(super) fn unflushed_age(&self) -> Duration {
         self.locked_since
             .map_or(Duration::ZERO, |since| self.replicas.requests.home.host.now().since(since))
     }
@@ -311,19 +318,21 @@ impl<'a> Locks<'a> {
             return self.wait_position;
         }
         // An event loop sends held-back pushes when they are due, so the shard may batch them for it.
-        let batches_pushes = self.event_loop.is_some();
+        let may_delay_pushes = self.event_loop.is_some();
         if let Some((local, guard)) = self.take_guard() {
             let has_unflushed = local.state.unflushed.get().is_some();
             self.wait_position =
-                self.wait_position.max(guard.finish_batch(batches_pushes, has_unflushed));
+                self.wait_position.max(guard.finish_batch(may_delay_pushes, has_unflushed));
         }
         for BatchReplica { replica, state } in self.replicas.used_replicas() {
             if let Some(output) = state.unflushed.take() {
                 self.wait_position =
-                    self.wait_position.max(replica.ensure_flushed(output, batches_pushes));
+                    self.wait_position.max(replica.ensure_flushed(output, may_delay_pushes));
             }
-            if let Some((partition, written)) = self.replicas.partition.zip(state.written.take()) {
-                partition.wrote_directly(written);
+            if let Some((partition, written)) =
+                self.replicas.partition.zip(state.unreported_write.take())
+            {
+                partition.record_direct_write(written);
             }
         }
         self.wait_position
@@ -343,15 +352,18 @@ fn lock_contended<'a>(
     let Some(event_loop) = event_loop else {
         return Some(lock_with_backoff(local.replica, now, turns));
     };
-    let began = Instant::now();
-    while event_loop.has_siblings && !local.state.was_busy.get() && began.elapsed() < SPIN_TIME {
+    let began_at = Instant::now();
+    while event_loop.has_siblings
+        && !local.state.has_failed_to_lock.get()
+        && began_at.elapsed() < SPIN_TIME
+    {
         (0..8).for_each(|_| std::hint::spin_loop());
         if let Some(guard) = local.replica.try_lock_for_batch(now) {
             return Some(guard);
         }
     }
 
-    local.state.was_busy.set(true);
+    local.state.has_failed_to_lock.set(true);
     turns.inspect(|it| it.record_parked());
     local.replica.wake_when_unlocked(&event_loop.waker);
     // Try once more, since the lock may have been released before the waker was registered.

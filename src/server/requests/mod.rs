@@ -48,7 +48,7 @@ pub(crate) struct Client {
     pub(crate) accepts_stale: bool,
     /// Whether the tasks that the client's connection has started together began with a write. Its reads must then keep
     /// their order among those writes.
-    pub(crate) is_writing: bool,
+    pub(crate) run_began_with_write: bool,
     /// Whether its command runs in constant time, regardless of the size of the data. Before a longer one, the output
     /// of other batches is flushed, so that it does not wait.
     pub(crate) is_brief: bool,
@@ -95,7 +95,7 @@ impl Requests {
         };
         let mut outcomes = Vec::with_capacity(tasks.len());
         for (outcome, mailbox) in submitted {
-            outcomes.push(self.home.complete(outcome, journal_position, mailbox).await);
+            outcomes.push(self.home.await_outcome(outcome, journal_position, mailbox).await);
         }
         outcomes
     }

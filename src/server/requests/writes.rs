@@ -103,7 +103,7 @@ mod tests {
         for write in
             [(0, 0, 1, 1), (1, 1, 2, 5), (1, 1, 2, 4), (0, 1, 3, 1), (1, 2, 4, 1), (0, 1, 3, 2)]
         {
-            writes.record(&Outcome::answered(Answer::Ok).with([written(write)]));
+            writes.record(&Outcome::answered(Answer::Ok).with_writes([written(write)]));
         }
         assert_eq!(
             writes.all(),

@@ -107,11 +107,11 @@ pub(crate) enum CommandOutput {
 pub(crate) type CommandResult = Result<CommandOutput, PeerError>;
 
 /// The result of a [`Command`], with its timing.
-pub(crate) struct Timed {
+pub(crate) struct TimedResult {
     pub(crate) result: CommandResult,
     /// When the member worked on the command, by this node's clock. For a remote member it is an estimate, which leaves
     /// out the time in transit.
-    pub(crate) served: Range<Instant>,
+    pub(crate) served_during: Range<Instant>,
 }
 
 /// The result of an operation at one member.
@@ -311,7 +311,7 @@ impl Command {
     /// Whether a stopped member refuses this command. That concerns a cluster whose nodes all run in this process,
     /// where a member that the user has stopped can still be called. It still reports its last state, and lets its
     /// links be changed.
-    pub(crate) fn needs_running(&self) -> bool {
+    pub(crate) fn needs_running_member(&self) -> bool {
         matches!(self, Self::Execute(_) | Self::Inspect(..) | Self::Hold(..))
     }
 }
@@ -319,11 +319,11 @@ impl Command {
 impl Version {
     /// Pairs a stamp with its writer's name, if `shard` knows it.
     pub(crate) fn of(shard: &Shard, stamp: Stamp) -> Self {
-        Self::named(stamp, Self::name(shard, stamp.origin))
+        Self::with_writer_name(stamp, Self::writer_name(shard, stamp.origin))
     }
 
     /// Pairs a stamp with its writer's name. Without a name, it describes the writer.
-    pub(crate) fn named(stamp: Stamp, name: Option<String>) -> Self {
+    pub(crate) fn with_writer_name(stamp: Stamp, name: Option<String>) -> Self {
         let writer = name.unwrap_or_else(|| {
             if stamp.epoch.is_strong() {
                 "the log".to_owned()
@@ -336,11 +336,11 @@ impl Version {
 
     /// Returns the name of the member that wrote under `origin`, with its id if another active member has the same
     /// name.
-    pub(crate) fn name(shard: &Shard, origin: Origin) -> Option<String> {
+    pub(crate) fn writer_name(shard: &Shard, origin: Origin) -> Option<String> {
         let (node, name) = shard.writer_of(origin).node?;
         let mut others = shard.members().filter(|(other, _)| *other != node);
-        let is_shared = others.any(|(_, it)| it.state == State::Active && it.name == name);
-        Some(if is_shared { with_id(&name, node) } else { name })
+        let is_name_shared = others.any(|(_, it)| it.state == State::Active && it.name == name);
+        Some(if is_name_shared { with_id(&name, node) } else { name })
     }
 }
 
@@ -350,18 +350,18 @@ impl fmt::Display for Version {
     }
 }
 
-impl Timed {
+impl TimedResult {
     /// Returns the result of a command that reached no member.
     pub(crate) fn failed(error: PeerError) -> Self {
         let now = Instant::now();
-        Self { result: Err(error), served: now..now }
+        Self { result: Err(error), served_during: now..now }
     }
 
     /// Returns when the write of a [`Command::Hold`] arrived, if it has.
-    pub(crate) fn arrival(&self) -> Option<Instant> {
+    pub(crate) fn arrived_at(&self) -> Option<Instant> {
         match self.result {
-            Ok(CommandOutput::Arrived(ago)) => self.served.end.checked_sub(ago),
-            Ok(CommandOutput::Holds(true)) => Some(self.served.end),
+            Ok(CommandOutput::Arrived(ago)) => self.served_during.end.checked_sub(ago),
+            Ok(CommandOutput::Holds(true)) => Some(self.served_during.end),
             _ => None,
         }
     }

@@ -91,13 +91,13 @@ pub(crate) enum Sampling {
     Arrived { id: u64, waited: Duration, ago: Duration },
 }
 
-/// Estimates the one-way delay of a link, given that a request and its response together `travelled` this long.
+/// Estimates the one-way delay of a link, given that a request and its response together `transit_time` this long.
 ///
 /// The delay is half of that, as in NTP (RFC 5905, section 8), but at most half of the link's usual `round_trip`. Any
 /// excess was spent in a queue or during an outage. Callers subtract the delay from a measured time, so counting the
 /// excess would make a write look faster than it was.
-pub(crate) fn one_way(travelled: Duration, round_trip: Option<Duration>) -> Duration {
-    travelled.min(round_trip.unwrap_or(travelled)) / 2
+pub(crate) fn one_way_delay(transit_time: Duration, round_trip: Option<Duration>) -> Duration {
+    transit_time.min(round_trip.unwrap_or(transit_time)) / 2
 }
 
 impl Request {
@@ -107,7 +107,7 @@ impl Request {
             Self::Probe(_, command) => command.time_limit(),
             Self::Transfer(_, request) => request.time_limit(),
             Self::Listeners(request) => request.time_limit(),
-            Self::Changes(_) | Self::Feed(..) => watch::PEER_TIME,
+            Self::Changes(_) | Self::Feed(..) => watch::PEER_TIMEOUT,
             Self::Scripts(_) => scripts::PEER_TIME,
             Self::Recovery(request) => request.time_limit(),
             Self::Cluster(command) | Self::Shard(_, command) => command.time_limit(),

@@ -38,17 +38,17 @@ pub(crate) fn key_prefix(session: u64) -> String {
     format!("__probe:{session:016x}:")
 }
 
-pub(crate) fn key_name(prefix: &str, number: usize) -> Vec<u8> {
-    format!("{prefix}{number:05}").into_bytes()
+pub(crate) fn key_name(prefix: &str, key_number: usize) -> Vec<u8> {
+    format!("{prefix}{key_number:05}").into_bytes()
 }
 
 /// Returns the value of a workload's write: its number in 16 hexadecimal digits, then random characters. Values must
 /// differ, because a large value that is repeated would be transferred only once, and distort the measurement.
-pub(crate) fn value(seed: u64, write: usize, bytes: usize) -> Vec<u8> {
+pub(crate) fn value_of_write(seed: u64, write_number: usize, bytes: usize) -> Vec<u8> {
     // 2⁶⁴ divided by the golden ratio gives neighbouring writes unrelated seeds.
     let mut random =
-        fastrand::Rng::with_seed(seed ^ (write as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let mut value = format!("{write:016x}").into_bytes();
+        fastrand::Rng::with_seed(seed ^ (write_number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let mut value = format!("{write_number:016x}").into_bytes();
     value.resize_with(bytes, || random.u8(b'!'..=b'~'));
     value
 }

@@ -17,10 +17,10 @@ use crate::protocol::version::VersionVector;
 use crate::storage::PAYLOAD_BYTES_MAX;
 
 /// How long a caller waits for a description.
-const DESCRIBE_TIME: Duration = Duration::from_secs(5);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a caller waits for the answer to `Slice` or `Restore`. It stays below the 60 s for which an HTTP transfer
 /// may stall.
-const CALL_TIME: Duration = Duration::from_secs(50);
+const CALL_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// The most bytes of a slice. It leaves 128 KiB for the envelope, so that a slice fits both a frame of a backup and a
 /// frame of a link.
@@ -85,7 +85,7 @@ pub(crate) struct Progress {
 
 impl Request {
     pub(crate) fn time_limit(&self) -> Duration {
-        if matches!(self, Self::Describe { .. }) { DESCRIBE_TIME } else { CALL_TIME }
+        if matches!(self, Self::Describe { .. }) { DESCRIBE_TIMEOUT } else { CALL_TIMEOUT }
     }
 }
 
@@ -101,7 +101,7 @@ impl Slice {
         // A slice ends with the key that fills it, so only the last key can make it too large. Keep that key for the
         // error.
         let last_key = cells.last().map(|BackedUp(kept)| kept.cell.key.clone());
-        let count = cells.len() as u64;
+        let cell_count = cells.len() as u64;
         let mut append = Append::default();
         restore::record(cells, &mut append);
         match last_key.filter(|_| append.records.len() > SLICE_BYTES_MAX) {
@@ -109,7 +109,7 @@ impl Slice {
                 "{key} takes more than the {} MiB that a backup allows for one key: split or delete it",
                 SLICE_BYTES_MAX >> 20
             )),
-            None => Ok(Self { records: append.records.into(), cells: count, next }),
+            None => Ok(Self { records: append.records.into(), cells: cell_count, next }),
         }
     }
 }

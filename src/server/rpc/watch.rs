@@ -19,9 +19,9 @@ use crate::protocol::operation::{ANSWER_BYTES_MAX, Answer};
 use crate::protocol::store::Kind;
 
 /// How long a peer may take to answer. The slowest supported links have a round trip of 4 s.
-pub(crate) const PEER_TIME: Duration = Duration::from_secs(5);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The size of a [`Piece`]. It fits a socket's buffer, and crosses a slow link well within [`PEER_TIME`].
+/// The size of a [`Piece`]. It fits a socket's buffer, and crosses a slow link well within [`PEER_TIMEOUT`].
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
 /// The longest message that is sent in pieces: the largest value with its encoding.
@@ -125,7 +125,7 @@ pub(crate) struct PieceAssembler(Vec<u8>);
 
 /// The pieces do not decode to a message, or exceed `MESSAGE_BYTES_MAX`.
 #[derive(Debug)]
-pub(crate) struct Malformed;
+pub(crate) struct MalformedPieces;
 
 impl Query {
     /// A query in database 0.
@@ -143,9 +143,9 @@ impl Query {
     }
 
     /// Returns a stored key without its database prefix, if the key matches the query.
-    pub(crate) fn name<'a>(&self, stored: &'a [u8]) -> Option<&'a [u8]> {
-        let (database, name) = Database::split(stored);
-        (database == self.database && name.starts_with(&self.prefix) && !is_reserved(stored))
+    pub(crate) fn matching_name<'a>(&self, stored_key: &'a [u8]) -> Option<&'a [u8]> {
+        let (database, name) = Database::split(stored_key);
+        (database == self.database && name.starts_with(&self.prefix) && !is_reserved(stored_key))
             .then_some(name)
     }
 }
@@ -178,8 +178,8 @@ impl From<KeyChange> for Event {
 }
 
 impl Batch {
-    pub(crate) fn ended(why: impl Into<String>) -> Self {
-        Self { events: Vec::new(), status: Status::Ended(why.into()) }
+    pub(crate) fn ended(reason: impl Into<String>) -> Self {
+        Self { events: Vec::new(), status: Status::Ended(reason.into()) }
     }
 
     /// Whether the batch has anything new for a reader that last saw `status`. A batch of a listing always counts,
@@ -189,7 +189,7 @@ impl Batch {
     }
 
     /// Whether the feed has dropped changes.
-    pub(crate) fn has_loss(&self) -> bool {
+    pub(crate) fn has_lost_changes(&self) -> bool {
         self.events.iter().any(|event| matches!(event, Event::Lost))
     }
 }
@@ -204,7 +204,7 @@ impl PieceSplitter {
     }
 
     /// Removes and returns the next piece.
-    pub(crate) fn take(&mut self) -> Piece {
+    pub(crate) fn take_piece(&mut self) -> Piece {
         let bytes = self.0.split_to(self.0.len().min(PIECE_BYTES));
         Piece { bytes, is_last: self.0.is_empty() }
     }
@@ -215,12 +215,12 @@ impl PieceAssembler {
     pub(crate) fn add<T: DeserializeOwned>(
         &mut self,
         piece: Piece,
-    ) -> Result<Option<T>, Malformed> {
+    ) -> Result<Option<T>, MalformedPieces> {
         if self.0.len() > MESSAGE_BYTES_MAX {
-            return Err(Malformed);
+            return Err(MalformedPieces);
         }
         self.0.extend_from_slice(&piece.bytes);
         let message = piece.is_last.then(|| msgpack::decode(&std::mem::take(&mut self.0)));
-        message.transpose().map_err(|_| Malformed)
+        message.transpose().map_err(|_| MalformedPieces)
     }
 }

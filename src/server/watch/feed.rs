@@ -39,7 +39,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// After this time, a call of `read_values` scans no further pages. Otherwise it could occupy its thread for long if
 /// few keys have the watch's prefix.
-const SEARCH_TIME: Duration = Duration::from_millis(2);
+const SCAN_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// A batch of values ends after this size.
 const BATCH_BYTES: usize = 4 * PIECE_BYTES;
@@ -53,7 +53,7 @@ pub(super) struct Feed {
     admin: Arc<Admin>,
     queue: Arc<ChangeQueue>,
     /// The `SCAN` cursor of each shard that is not fully listed yet.
-    cursors: Vec<(ShardId, u64)>,
+    scan_cursors: Vec<(ShardId, u64)>,
     /// The keys from the last `SCAN` page whose values are not read yet.
     unread_keys: Vec<Vec<u8>>,
     /// The status that the last `Batch` reported.
@@ -65,13 +65,20 @@ pub(super) struct Feed {
 impl Feed {
     /// Opens a feed that reports every change from now on.
     pub(super) fn open(admin: &Arc<Admin>, query: Query, shards: Vec<ShardId>) -> Self {
-        let cursors =
+        let scan_cursors =
             shards.iter().filter(|_| query.is_mirror()).map(|shard| (*shard, 0)).collect();
         let queue = admin.host.change_queues.add(query, shards);
         let has_new_subscriber = true;
         admin.replicas.update_change_events(has_new_subscriber);
         let (admin, checked_at) = (Arc::clone(admin), Instant::now());
-        Self { admin, queue, cursors, unread_keys: Vec::new(), status: Status::Opening, checked_at }
+        Self {
+            admin,
+            queue,
+            scan_cursors,
+            unread_keys: Vec::new(),
+            status: Status::Opening,
+            checked_at,
+        }
     }
 
     pub(super) fn shards(&self) -> &[ShardId] {
@@ -81,15 +88,15 @@ impl Feed {
     /// Waits for events or a new status.
     pub(super) async fn next(&mut self) -> Batch {
         loop {
-            let (before, batch) = (self.status.clone(), self.take_batch());
+            let (previous_status, batch) = (self.status.clone(), self.take_batch());
             match batch.status {
-                _ if batch.has_update(&before) => return batch,
+                _ if batch.has_update(&previous_status) => return batch,
                 // If large keys are waiting for a pause to end, wake up at its end even without a new change.
-                Status::Live => match self.queue.next_deferred(Instant::now()) {
-                    Some(pause_left) => _ = timeout(pause_left, self.queue.woken()).await,
-                    None => self.queue.woken().await,
+                Status::Live => match self.queue.time_until_deferred(Instant::now()) {
+                    Some(pause_left) => _ = timeout(pause_left, self.queue.wait_for_wakeup()).await,
+                    None => self.queue.wait_for_wakeup().await,
                 },
-                _ => _ = timeout(CHECK_INTERVAL, self.queue.woken()).await,
+                _ => _ = timeout(CHECK_INTERVAL, self.queue.wait_for_wakeup()).await,
             }
         }
     }
@@ -107,8 +114,8 @@ impl Feed {
             self.read_values(&mut batch.events);
         }
         let is_check_due =
-            !is_running || batch.has_loss() || self.checked_at.elapsed() >= CHECK_INTERVAL;
-        let is_listing_done = self.cursors.is_empty() && self.unread_keys.is_empty();
+            !is_running || batch.has_lost_changes() || self.checked_at.elapsed() >= CHECK_INTERVAL;
+        let is_listing_done = self.scan_cursors.is_empty() && self.unread_keys.is_empty();
         let healthy_status = if is_listing_done { Status::Live } else { Status::Listing };
         self.status =
             is_check_due.then(|| self.check_replicas()).flatten().unwrap_or(healthy_status);
@@ -130,7 +137,7 @@ impl Feed {
         // of the data, and a mirror must not start from that, so a starting mirror stalls at `Waiting` too.
         let is_starting = self.status == Status::Opening && self.queue.query.is_mirror();
         let stall_threshold = if is_starting { Service::Waiting } else { Service::Blocked };
-        let why = replicas.iter().find_map(|replica| {
+        let stall_reason = replicas.iter().find_map(|replica| {
             // `fitness::gap` says why a replica lacks data, if it does.
             if is_starting && let Some(reason) = fitness::gap(&self.admin, replica) {
                 return Some(format!("a replica has only part of the data, because {reason}"));
@@ -141,31 +148,32 @@ impl Feed {
             let resync = is_resyncing.then(|| "a replica is resyncing".to_owned());
             (diagnosis.service >= stall_threshold).then(|| diagnosis.to_string()).or(resync)
         });
-        why.map(Status::Stalled)
+        stall_reason.map(Status::Stalled)
     }
 
     /// Adds events with the values of changed keys and of listed keys. It takes one of each in turn, so that neither
     /// kind starves. Returns `None` if a replica is gone.
     fn read_values(&mut self, events: &mut Vec<Event>) -> Option<()> {
-        let (began, mut bytes) = (Instant::now(), 0);
+        let (began_at, mut bytes) = (Instant::now(), 0);
         while bytes < BATCH_BYTES {
             while self.unread_keys.is_empty()
-                && !self.cursors.is_empty()
-                && began.elapsed() < SEARCH_TIME
+                && !self.scan_cursors.is_empty()
+                && began_at.elapsed() < SCAN_TIME_MAX
             {
                 self.list_page()?;
             }
-            let (listed, changed) = (self.unread_keys.pop(), self.queue.take_key(Instant::now()));
-            if listed.is_none() && changed.is_none() {
+            let (listed_key, changed_key) =
+                (self.unread_keys.pop(), self.queue.take_key(Instant::now()));
+            if listed_key.is_none() && changed_key.is_none() {
                 break;
             }
             let first_new_event = events.len();
-            if let Some(name) = listed {
+            if let Some(name) = listed_key {
                 let (event, _cost) = self.read_value(&name, wall())?;
                 events.push(event);
             }
-            if let Some((key, read_at)) = changed {
-                self.read_changed(&key, read_at, events)?;
+            if let Some((key, read_at)) = changed_key {
+                self.read_changed_key(&key, read_at, events)?;
             }
             bytes += events[first_new_event..].iter().map(Event::bytes).sum::<usize>();
         }
@@ -174,23 +182,23 @@ impl Feed {
 
     /// Scans the next page of keys into `unread_keys`. Returns `None` if the replica is gone.
     fn list_page(&mut self) -> Option<()> {
-        let (shard, cursor) = *self.cursors.last()?;
+        let (shard, cursor) = *self.scan_cursors.last()?;
         let (replica, pattern) =
             (self.admin.replicas.get(shard)?, listing::pattern(&self.queue.query.prefix));
-        let found = self
-            .task(listing::scan(cursor, &pattern))
+        let outcome = self
+            .task_for(listing::scan(cursor, &pattern))
             .read_store(replica.lock().shard().store(), moment());
-        let Page { keys, next } = Page::of(found.answer)?;
+        let Page { keys, next } = Page::of(outcome.answer)?;
         self.unread_keys = keys;
-        self.cursors.pop();
-        self.cursors.extend(next.map(|cursor| (shard, cursor)));
+        self.scan_cursors.pop();
+        self.scan_cursors.extend(next.map(|cursor| (shard, cursor)));
         Some(())
     }
 
     /// Adds an event with the value of a changed key. A large collection is put back into the queue if the mirror is
     /// paused. Otherwise reading it starts or extends a pause.
-    fn read_changed(&self, key: &Key, wall: WallTime, events: &mut Vec<Event>) -> Option<()> {
-        let name = self.queue.query.name(key)?;
+    fn read_changed_key(&self, key: &Key, wall: WallTime, events: &mut Vec<Event>) -> Option<()> {
+        let name = self.queue.query.matching_name(key)?;
         let replica = self.admin.replicas.of_key(name)?;
         // A stream (`Kind::Other`) never counts as large, because only its type is read.
         let is_read_whole = |kind: Kind| kind != Kind::Other;
@@ -213,19 +221,20 @@ impl Feed {
         let replica = self.admin.replicas.of_key(name)?;
         // Read the type and the value under one lock, so that they match.
         let guard = replica.lock();
-        let (store, began) = (guard.shard().store(), Instant::now());
-        let kind = store.reader().kind(&self.queue.query.database.stored(name), wall);
+        let (store, began_at) = (guard.shard().store(), Instant::now());
+        let kind = store.reader().kind(&self.queue.query.database.stored_key(name), wall);
         // These reads use no randomness, so the seed (`dice`) does not matter.
         let read = |kind| {
-            self.task(listing::read_whole(kind, name)).read_store(store, Moment { wall, dice: 0 })
+            self.task_for(listing::read_whole(kind, name))
+                .read_store(store, Moment { wall, dice: 0 })
         };
         let value = kind.map(|kind| (kind, read(kind).answer));
         let event = Event::Value(ByteBuf::from(name), value);
         let cost_max = COST_PER_BYTE_MAX * u32::try_from(event.bytes()).unwrap_or(u32::MAX);
-        Some((event, began.elapsed().min(cost_max)))
+        Some((event, began_at.elapsed().min(cost_max)))
     }
 
-    fn task<'a>(&self, operation: Operation<'a>) -> Task<'a> {
+    fn task_for<'a>(&self, operation: Operation<'a>) -> Task<'a> {
         let context = Context { database: self.queue.query.database, ..Context::default() };
         Task::new(context, Step::Operation(operation))
     }
@@ -256,7 +265,7 @@ mod tests {
         let add = |key: &str, numbers: std::ops::Range<u32>| {
             let members = Vec::from_iter(numbers.map(u32::to_le_bytes));
             let add = Sets::Add(key.into(), members.iter().map(|it| Argument(it)).collect());
-            block_on(node.requests().execute(Operation::Sets(add))).checked().unwrap();
+            block_on(node.requests().execute(Operation::Sets(add))).into_checked_answer().unwrap();
         };
         let names = |batch: Batch| {
             Vec::from_iter(batch.events.into_iter().map(|event| match event {

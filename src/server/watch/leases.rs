@@ -11,12 +11,12 @@ use crate::protocol::id::ShardId;
 use crate::server::admin::Admin;
 use crate::server::rpc::changes::{self, Cursor};
 use crate::server::rpc::watch::{
-    Detail, Event, PEER_TIME, Piece, PieceSplitter, Query, Request, Status,
+    Detail, Event, PEER_TIMEOUT, Piece, PieceSplitter, Query, Request, Status,
 };
 use crate::task;
 
 /// A feed ends after this time without a request.
-const LEASE_TIME: Duration = PEER_TIME.saturating_mul(3);
+const LEASE_TIME: Duration = PEER_TIMEOUT.saturating_mul(3);
 
 /// The maximum number of feeds for peers: 20 watches at each of 50 nodes.
 const LEASES_MAX: usize = 1_000;
@@ -46,7 +46,7 @@ impl Leases {
             if outbox.is_empty() {
                 *outbox = PieceSplitter::of(&feed.take_batch());
             }
-            outbox.take()
+            outbox.take_piece()
         })
     }
 
@@ -70,7 +70,7 @@ impl Leases {
         let batch = self.renew(id, |it| it.feed.take_batch());
         let is_feed_replaced = cursor.is_some() && reusable_id.is_none();
         let has_gap = is_feed_replaced
-            || batch.as_ref().is_none_or(|it| it.has_loss() || it.status != Status::Live);
+            || batch.as_ref().is_none_or(|it| it.has_lost_changes() || it.status != Status::Live);
         let changes =
             batch.into_iter().flat_map(|it| it.events).filter_map(Event::into_change).collect();
         changes::Response {
@@ -81,11 +81,11 @@ impl Leases {
         }
     }
 
-    /// Renews a lease and applies `then` to it. Returns `None` if there is no such lease.
-    fn renew<T>(&self, id: u64, then: impl FnOnce(&mut Lease) -> T) -> Option<T> {
+    /// Renews a lease and applies `use_lease` to it. Returns `None` if there is no such lease.
+    fn renew<T>(&self, id: u64, use_lease: impl FnOnce(&mut Lease) -> T) -> Option<T> {
         self.0.lock().get_mut(&id).map(|lease| {
             lease.renewed_at = Instant::now();
-            then(lease)
+            use_lease(lease)
         })
     }
 

@@ -40,9 +40,9 @@ pub(crate) fn start(admin: &Arc<Admin>, query: Query) -> Boxed<Vec<Event>> {
     let (admin, sources) = (Arc::clone(admin), VecDeque::new());
     let mut watch = Watch { admin, query, sources, phase: Phase::Starting, events: Vec::new() };
     if !watch.query.is_mirror() {
-        watch.open_sources(watch.shards());
+        watch.open_sources(watch.watched_shards());
     }
-    stream::unfold(watch, async |mut watch| Some((watch.next().await, watch))).boxed()
+    stream::unfold(watch, async |mut watch| Some((watch.next_events().await, watch))).boxed()
 }
 
 struct Watch {
@@ -72,11 +72,11 @@ struct Source {
     batches: Boxed<Batch>,
     status: Status,
     /// Whether the source began later than the watch, and the reader has yet to be told so with `Event::Lost`.
-    missed_start: bool,
+    has_unreported_late_start: bool,
 }
 
 impl Watch {
-    async fn next(&mut self) -> Vec<Event> {
+    async fn next_events(&mut self) -> Vec<Event> {
         while self.events.is_empty() {
             if self.query.is_mirror() {
                 // A local listing is always ready, so without this yield it would block the reader's executor.
@@ -84,8 +84,8 @@ impl Watch {
             }
             if !self.sources.is_empty() {
                 self.handle_next_batch().await;
-            } else if let Err(why) = self.start_mirror().await {
-                self.report_gap(why);
+            } else if let Err(reason) = self.start_mirror().await {
+                self.report_gap(reason);
             }
         }
         std::mem::take(&mut self.events)
@@ -103,8 +103,10 @@ impl Watch {
         let prefix = Argument(&self.query.prefix);
         let read = if hash_tag(&prefix).is_some() { Keys::Type(prefix) } else { Keys::Size };
         let outcome = self.admin.requests.execute(Operation::Keys(read)).await;
-        diagnosis::explain(&self.admin, outcome).checked().map_err(|why| why.to_string())?;
-        self.open_sources(self.shards());
+        diagnosis::explain(&self.admin, outcome)
+            .into_checked_answer()
+            .map_err(|error| error.to_string())?;
+        self.open_sources(self.watched_shards());
         // A source's first batch has no values. It says whether its replicas may be missing writes.
         for source in &mut self.sources {
             let batch = source.batches.next().await.ok_or(LOST_REASON)?;
@@ -136,12 +138,14 @@ impl Watch {
                 source.batches =
                     stream::once_future(task::sleep(RETRY_PAUSE)).filter_map(|()| None).boxed();
             }
-            _ if std::mem::take(&mut source.missed_start) => self.events.push(Event::Lost),
+            _ if std::mem::take(&mut source.has_unreported_late_start) => {
+                self.events.push(Event::Lost)
+            }
             _ => {}
         }
         self.events.extend(batch.events);
         self.sources.push_back(Source { status: batch.status, ..source });
-        gap_reason.into_iter().for_each(|why| self.report_gap(why));
+        gap_reason.into_iter().for_each(|reason| self.report_gap(reason));
         let is_live =
             !self.sources.is_empty() && self.sources.iter().all(|it| it.status == Status::Live);
         if is_live && std::mem::replace(&mut self.phase, Phase::Current) != Phase::Current {
@@ -150,9 +154,9 @@ impl Watch {
     }
 
     /// Tells the reader about a gap, unless it knows already. A mirror drops its sources, to start over.
-    fn report_gap(&mut self, why: String) {
+    fn report_gap(&mut self, reason: String) {
         if std::mem::replace(&mut self.phase, Phase::Gap) != Phase::Gap {
-            self.events.push(Event::Gap(why));
+            self.events.push(Event::Gap(reason));
         }
         if self.query.is_mirror() {
             self.sources.clear();
@@ -160,8 +164,8 @@ impl Watch {
     }
 
     /// Returns the shards that can hold matching keys. A complete hash tag in the prefix selects one shard.
-    fn shards(&self) -> Vec<ShardId> {
-        let (layout, prefix) = (self.admin.host.shards(), &self.query.prefix);
+    fn watched_shards(&self) -> Vec<ShardId> {
+        let (layout, prefix) = (self.admin.host.effective_layout(), &self.query.prefix);
         hash_tag(prefix).map_or_else(|| layout.ids().collect(), |_| vec![layout.shard_of(prefix)])
     }
 
@@ -181,7 +185,8 @@ impl Watch {
             let (query, is_local) = (self.query.clone(), node == Some(host.id));
             // A feed at a peer, or one that replaces an earlier source, misses the changes from before it opens. That
             // does not matter to a mirror, which lists the current values.
-            let missed_start = !query.is_mirror() && (!is_local || self.phase != Phase::Starting);
+            let has_unreported_late_start =
+                !query.is_mirror() && (!is_local || self.phase != Phase::Starting);
             let batches = match node {
                 None => {
                     stream::once(Batch::ended(format!("shard {} has no live replica", shards[0])))
@@ -197,7 +202,7 @@ impl Watch {
                 shards,
                 batches,
                 status: Status::Opening,
-                missed_start,
+                has_unreported_late_start,
             });
         }
     }
@@ -206,7 +211,7 @@ impl Watch {
 /// Returns the reason if a batch indicates a gap.
 fn gap_reason(batch: &Batch) -> Option<String> {
     match &batch.status {
-        Status::Stalled(why) | Status::Ended(why) => Some(why.clone()),
-        _ => batch.has_loss().then(|| LOST_REASON.to_owned()),
+        Status::Stalled(reason) | Status::Ended(reason) => Some(reason.clone()),
+        _ => batch.has_lost_changes().then(|| LOST_REASON.to_owned()),
     }
 }

@@ -15,7 +15,7 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
 use crate::server::host::Host;
 use crate::server::rpc::watch::{
-    Batch, Event, PEER_TIME, Piece, PieceAssembler, Query, Request, Status,
+    Batch, Event, PEER_TIMEOUT, Piece, PieceAssembler, Query, Request, Status,
 };
 use crate::server::rpc::{self, changes};
 use crate::task;
@@ -24,7 +24,7 @@ use crate::task;
 const IDLE_PAUSE: Duration = Duration::from_millis(25);
 
 /// The polling of one feed.
-struct Remote {
+struct RemoteFeed {
     host: Arc<Host>,
     peer: NodeId,
     /// The feed's random id at the peer.
@@ -45,12 +45,13 @@ pub(super) fn follow(
 ) -> Receiver<Batch> {
     let ((sender, receiver), id) = (channel::bounded(1), fastrand::u64(..));
     task::spawn(
-        Remote { host, peer, id, query, shards, status: Status::Opening, cursor: None }.run(sender),
+        RemoteFeed { host, peer, id, query, shards, status: Status::Opening, cursor: None }
+            .run(sender),
     );
     receiver
 }
 
-impl Remote {
+impl RemoteFeed {
     async fn run(mut self, sender: Sender<Batch>) {
         while !sender.is_closed() && !matches!(self.status, Status::Ended(_)) {
             let batch = self.poll().await;
@@ -60,8 +61,8 @@ impl Remote {
             }
             self.status = batch.status.clone();
             let mut sending = pin!(sender.send(batch));
-            // While a slow reader leaves the channel full, renew the feed's lease every `PEER_TIME`.
-            while timeout(PEER_TIME, &mut sending).await.is_err() {
+            // While a slow reader leaves the channel full, renew the feed's lease every `PEER_TIMEOUT`.
+            while timeout(PEER_TIMEOUT, &mut sending).await.is_err() {
                 self.call(Request::Renew).await;
             }
         }
@@ -72,7 +73,7 @@ impl Remote {
     /// feed.
     async fn poll(&mut self) -> Batch {
         let shard = self.shards[0];
-        let batch = match self.host.net().level(self.peer) {
+        let batch = match self.host.net().link_level(self.peer) {
             None => None,
             Some(LEVEL_25..) => self.read().await,
             Some(LEVEL_24) if self.query.is_supported_by_0_5() => self.read_0_5().await,
@@ -101,7 +102,7 @@ impl Remote {
     /// Sends one request about the feed. Returns `None` if the peer does not answer, lacks the feed or is below wire
     /// level 25.
     async fn call(&self, request: Request) -> Option<Piece> {
-        self.host.net().level(self.peer).filter(|level| *level >= LEVEL_25)?;
+        self.host.net().link_level(self.peer).filter(|level| *level >= LEVEL_25)?;
         match self.host.call(self.peer, rpc::Request::Feed(self.id, request)).await? {
             rpc::Response::Feed(piece) => piece,
             _ => None,

@@ -58,7 +58,7 @@ fn survivors<'a>(
         is_orphan(command)
             || command.write.is_past_backlog
                 && commands.iter().any(|other| {
-                    is_orphan(other) && other.follows(command) && other.removes(command)
+                    is_orphan(other) && other.has_seen(command) && other.removes(command)
                 })
     };
     // An addition is certainly gone if an acknowledged command has seen and removed it, and was not set aside.
@@ -66,10 +66,10 @@ fn survivors<'a>(
         let took_effect = |other: &WriteCommand<'_>| other.reply.is_some() && !is_set_aside(other);
         commands
             .iter()
-            .any(|other| took_effect(other) && other.follows(command) && other.removes(command))
+            .any(|other| took_effect(other) && other.has_seen(command) && other.removes(command))
     };
     // An acknowledged addition is certain if the key has no orphan, and nothing can have expired, hidden or removed it.
-    let is_certain = |command: &WriteCommand<'_>| {
+    let certainly_survived = |command: &WriteCommand<'_>| {
         let may_remove = |other: &WriteCommand<'_>| match other.action {
             Action::Expire(deadline) => *deadline <= wall,
             // A value of another type may hide this one.
@@ -82,7 +82,7 @@ fn survivors<'a>(
             // Any other command may have removed the item, unless the addition is known to come after it.
             _ => {
                 other.position() != command.position()
-                    && !command.follows(other)
+                    && !command.has_seen(other)
                     && other.removes(command)
             }
         };
@@ -90,7 +90,7 @@ fn survivors<'a>(
     };
     let possible: Vec<_> =
         commands.iter().filter(|it| it.added_type().is_some() && !is_removed(it)).collect();
-    let certain: Vec<_> = possible.iter().copied().filter(|it| is_certain(it)).collect();
+    let certain: Vec<_> = possible.iter().copied().filter(|it| certainly_survived(it)).collect();
     (certain, possible)
 }
 
@@ -107,23 +107,24 @@ fn is_within_bounds(
         // A counter is a base plus increments. The base is the value of a `SET` that possibly survived, or 0 if none
         // certainly did. The increments sum to at least the certain ones, and at most the possible ones.
         (Some(Type::String), Ok(number)) => {
-            let strings = possible.iter().filter(|it| matches!(it.action, Action::Set(_)));
+            let set_commands = possible.iter().filter(|it| matches!(it.action, Action::Set(_)));
             let may_lack_base = !certain.iter().any(|it| matches!(it.action, Action::Set(_)));
-            let mut bases =
-                strings.map(|it| it.item().parse().unwrap_or(0)).chain(may_lack_base.then_some(0));
+            let mut bases = set_commands
+                .map(|it| it.item().parse().unwrap_or(0))
+                .chain(may_lack_base.then_some(0));
             bases.any(|base: i64| {
                 (sum_of_increments(certain)..=sum_of_increments(possible))
                     .contains(&(number - base))
             })
         }
         (key_type, _) => {
-            let is_written = |item: &str| {
+            let is_possible_item = |item: &str| {
                 possible.iter().any(|it| it.added_type() == key_type && it.item() == item)
             };
             let shows_only_possible = items
                 .iter()
                 .enumerate()
-                .all(|(index, item)| is_written(item) && !items[..index].contains(item));
+                .all(|(index, item)| is_possible_item(item) && !items[..index].contains(item));
             let shows_all_certain = certain
                 .iter()
                 .all(|it| it.added_type() != key_type || items.contains(&&*it.item()));
@@ -183,7 +184,7 @@ impl WriteCommand<'_> {
 
     /// Whether this command's replica had `other` when it executed this command, or this command comes after `other` in
     /// the same transaction.
-    fn follows(&self, other: &Self) -> bool {
+    fn has_seen(&self, other: &Self) -> bool {
         self.write.view.seen.contains(&other.write_index)
             || self.write_index == other.write_index && self.command_index > other.command_index
     }

@@ -14,7 +14,7 @@ pub(super) enum Type {
     Set,
     List,
     /// A sorted set.
-    Sorted,
+    SortedSet,
 }
 
 /// An end of a list.
@@ -49,7 +49,7 @@ pub(super) enum Action {
 
 impl Type {
     pub(super) const ALL: [Self; 5] =
-        [Self::String, Self::Hash, Self::Set, Self::List, Self::Sorted];
+        [Self::String, Self::Hash, Self::Set, Self::List, Self::SortedSet];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -57,7 +57,7 @@ impl Type {
             Self::Hash => "hash",
             Self::Set => "set",
             Self::List => "list",
-            Self::Sorted => "zset",
+            Self::SortedSet => "zset",
         }
     }
 
@@ -68,7 +68,7 @@ impl Type {
             Self::Hash => format!("HGETALL {key}"),
             Self::Set => format!("SMEMBERS {key}"),
             Self::List => format!("LRANGE {key} 0 -1"),
-            Self::Sorted => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+            Self::SortedSet => format!("ZRANGE {key} 0 -1 WITHSCORES"),
         }
     }
 }
@@ -82,10 +82,10 @@ impl Action {
             ("DEL", []) => Self::Delete,
             ("INCRBY", [by]) => Self::Increment(by.parse().expect("an increment is a number")),
             ("HSET", &[name, value]) => Self::Put(Type::Hash, name.into(), value.into()),
-            ("ZADD", &[score, name]) => Self::Put(Type::Sorted, name.into(), score.into()),
+            ("ZADD", &[score, name]) => Self::Put(Type::SortedSet, name.into(), score.into()),
             ("SADD", &[name]) => Self::Put(Type::Set, name.into(), String::new()),
             ("HDEL", &[name]) => Self::Remove(Type::Hash, name.into()),
-            ("ZREM", &[name]) => Self::Remove(Type::Sorted, name.into()),
+            ("ZREM", &[name]) => Self::Remove(Type::SortedSet, name.into()),
             ("SREM", &[name]) => Self::Remove(Type::Set, name.into()),
             ("LPUSH", &[element]) => Self::Push(Side::Left, element.into()),
             ("RPUSH", &[element]) => Self::Push(Side::Right, element.into()),

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, SECOND, SERVERS};
+use super::lan::{CheckedLan, Conditions, HOME, LONG_WAIT, OFFICE, SECOND, SERVERS};
 use crate::protocol::cell::{Content, Field};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::conflict::Record;
@@ -62,7 +62,7 @@ struct NodeCells {
     ever: BTreeSet<TrackedCellId>,
 }
 
-/// Tracks cells and conflict records after every step of a [`Lan`]. In a step, one node handles one input.
+/// Tracks cells and conflict records after every step of a [`CheckedLan`]. In a step, one node handles one input.
 #[derive(Default)]
 pub(super) struct ConflictObserver {
     /// The keys to check. A test adds each key before it writes the key.
@@ -99,7 +99,7 @@ impl CellHistory {
                                 .cloned(),
                         );
                     }
-                    if shard.state().context().contains(other.dot) {
+                    if shard.state().causal_context().contains(other.dot) {
                         past.extend(other.past.iter().chain([other_id]).cloned());
                     }
                 }
@@ -126,7 +126,7 @@ impl ConflictObserver {
         self.records.extend(records.iter().map(|(record, _)| record.clone()));
         for (key, history) in &mut self.keys {
             let shard_id = self.layout.unwrap_or(Layout::ONE).shard_of(key.as_bytes());
-            let mut replicas = world.replicas();
+            let mut replicas = world.data_replicas();
             let Some((.., shard)) =
                 replicas.find(|(owner, id, _)| (*owner, *id) == (node, shard_id))
             else {
@@ -160,7 +160,7 @@ impl ConflictObserver {
                 let is_successor = |(id, cell): (&TrackedCellId, &TrackedCell)| {
                     overwrites(id, gone)
                         && cell.past.contains(gone)
-                        && shard.state().context().contains(cell.dot)
+                        && shard.state().causal_context().contains(cell.dot)
                 };
                 if !history.cells.iter().any(is_successor) {
                     let (gone_stamp, _) = gone;
@@ -177,7 +177,8 @@ fn run(seed: u64) -> (usize, usize) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let layout = Layout::new(2, 5).ok().filter(|_| seed.is_multiple_of(2));
     let chunk_bytes = [200, Conditions::default().chunk_bytes][rng.usize(..2)];
-    let mut lan = Lan::new(Conditions { seed, layout, chunk_bytes, ..Conditions::default() });
+    let mut lan =
+        CheckedLan::new(Conditions { seed, layout, chunk_bytes, ..Conditions::default() });
     lan.conflict_observer.layout = layout;
     for step in 0..200 {
         let (node, laptop) = (rng.usize(..NODES), rng.usize(SERVERS..NODES));
@@ -194,7 +195,7 @@ fn run(seed: u64) -> (usize, usize) {
                     _ => format!("HSET {key} f{field} v{step}"),
                 };
                 lan.conflict_observer.keys.entry(key).or_default();
-                // `run_unmodelled` hides the command from the `Lan`'s own model, so only the observer checks this key.
+                // `run_unmodelled` hides the command from the `CheckedLan`'s own model, so only the observer checks this key.
                 lan.run_unmodelled(if rng.bool() { node } else { laptop }, &[&line]);
                 lan.advance(Duration::from_millis(rng.u64(..4)));
             }
@@ -210,7 +211,11 @@ fn run(seed: u64) -> (usize, usize) {
             36 | 37 => lan.advance(SECOND * rng.u32(..4)),
             38 => lan.advance(LONG_WAIT / 4),
             _ => {
-                _ = lan.switch(if lan.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong })
+                _ = lan.switch_mode(if lan.mode == Mode::Strong {
+                    Mode::Eventual
+                } else {
+                    Mode::Strong
+                })
             }
         }
     }
@@ -251,11 +256,11 @@ fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_late_value_overwritten_through_the_log_is_no_conflict() {
-    let (mut lan, laptops) = (Lan::new(Conditions::default()), [SERVERS, SERVERS + 1]);
+    let (mut lan, laptops) = (CheckedLan::new(Conditions::default()), [SERVERS, SERVERS + 1]);
     lan.conflict_observer.keys.entry("k".to_owned()).or_default();
     lan.leave(&laptops);
     lan.run_unmodelled(laptops[0], &["SET k late"]);
-    assert!(lan.switch(Mode::Strong));
+    assert!(lan.switch_mode(Mode::Strong));
     lan.move_to(&laptops[..1], OFFICE);
     lan.advance(LONG_WAIT / 2);
     lan.run_unmodelled(0, &["SET k strong"]);

@@ -3,7 +3,7 @@
 //!
 //! Expiry times are in milliseconds since the start of the run. 900000 is beyond the end of every test.
 
-use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, SECOND};
+use super::lan::{CheckedLan, Conditions, HOME, LONG_WAIT, OFFICE, SECOND};
 use super::scripted_tests::{LAPTOP, OTHER_LAPTOP, all_conditions};
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
@@ -25,8 +25,8 @@ const EXPECTED: [(&str, &str); 4] =
     [("q", "o p"), ("s", "user=two until 900000"), ("n", "1 until 900000"), ("own", "nil")];
 
 /// Returns a cluster in strong mode whose two absent laptops hold the same expired keys.
-fn lan_with_keys_expired_offline(conditions: Conditions) -> Lan {
-    let mut lan = Lan::new(conditions);
+fn lan_with_keys_expired_offline(conditions: Conditions) -> CheckedLan {
+    let mut lan = CheckedLan::new(conditions);
     lan.leave(&[LAPTOP, OTHER_LAPTOP]);
     lan.run_all(LAPTOP, &OFFLINE_WRITES);
     let deadline = lan.wall().0 + 10_000;
@@ -72,7 +72,7 @@ fn a_key_expired_offline_has_no_effect_after_folds_restarts_and_a_switch_back() 
 #[ignore = "needs the optimised build of tests/run"]
 fn a_late_key_survives_if_the_cluster_extended_its_ttl() {
     for conditions in all_conditions() {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.leave(&[LAPTOP, OTHER_LAPTOP]);
         lan.run_all(
             LAPTOP,
@@ -95,7 +95,7 @@ fn a_late_key_survives_if_the_cluster_extended_its_ttl() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_stream_of_the_same_name_makes_no_orphan() {
     for conditions in all_conditions() {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.leave(&[LAPTOP]);
         // The oracle that checks the other tests' commands does not see these.
         lan.run_unmodelled(LAPTOP, &["RPUSH q l", "PEXPIRE q 10000"]);

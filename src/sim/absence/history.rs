@@ -76,7 +76,7 @@ pub(super) struct Write {
     /// Whether one of the write's cells deletes the contents that the key had before it expired. A write to an expired
     /// key normally has such a cell, but needs none once all members have confirmed the expiry.
     ///
-    /// `add` sets this to `true`. For a client's write, the oracle then corrects it from the journaled cells. It
+    /// `add_write` sets this to `true`. For a client's write, the oracle then corrects it from the journaled cells. It
     /// matters only if there is an `expiry_delete`; see `model_request`.
     pub(super) replaces_expired: bool,
     /// If this write found the key expired, the model's effect that deletes the expired contents.
@@ -92,15 +92,15 @@ impl KeyHistory {
         !self.has_forgotten_state && self.orphans.is_empty()
     }
 
-    /// Returns the writes that a replica has seen. `holds` says whether the replica has a dot. One dot of a write is
+    /// Returns the writes that a replica has seen. `has_dot` says whether the replica has a dot. One dot of a write is
     /// enough, because newer writes may have replaced its other cells before they were sent.
-    pub(super) fn writes_held(&self, holds: impl Fn(Dot) -> bool) -> BTreeSet<usize> {
-        self.writes_where(|write| write.dots.iter().any(|dot| holds(*dot)))
+    pub(super) fn seen_writes(&self, has_dot: impl Fn(Dot) -> bool) -> BTreeSet<usize> {
+        self.writes_where(|write| write.dots.iter().any(|dot| has_dot(*dot)))
     }
 
     /// Adds a write that a replica has just made. If the key `is_exact`, this fails in two cases: the stamp is not
     /// above those of all writes that the replica had seen, or the model says that the call writes nothing.
-    pub(super) fn add(
+    pub(super) fn add_write(
         &mut self,
         call: Call,
         mut view: View,
@@ -150,15 +150,16 @@ impl KeyHistory {
         stamp: Stamp,
         dots: Vec<Dot>,
     ) -> Result<(), String> {
-        let last = view.seen.iter().map(|index| self.writes[*index].stamp).max();
-        let is_just_above =
-            |last: Stamp| (stamp.epoch, stamp.lamport.0) == (last.epoch, last.lamport.0 + 1);
-        if !last.is_some_and(is_just_above) {
+        let last_stamp = view.seen.iter().map(|index| self.writes[*index].stamp).max();
+        let is_just_above = |last_stamp: Stamp| {
+            (stamp.epoch, stamp.lamport.0) == (last_stamp.epoch, last_stamp.lamport.0 + 1)
+        };
+        if !last_stamp.is_some_and(is_just_above) {
             return Err(format!(
-                "the expiry's delete has the stamp {stamp}, after writes up to {last:?}"
+                "the expiry's delete has the stamp {stamp}, after writes up to {last_stamp:?}"
             ));
         }
-        self.add(
+        self.add_write(
             Call { client_node: view.node, actions: vec![Action::DeleteExpired], wall },
             view,
             stamp,
@@ -225,9 +226,9 @@ impl KeyHistory {
         };
         // If all matching views are from strong mode and contain a write, the call has certainly seen that write. Later
         // strong requests must then see it too.
-        let is_certain =
+        let was_certainly_seen =
             |index: &&usize| matching.iter().all(|it| it.is_strong && it.seen.contains(index));
-        self.required_in_strong_mode.extend(first.seen.iter().filter(is_certain));
+        self.required_in_strong_mode.extend(first.seen.iter().filter(was_certainly_seen));
         Ok(())
     }
 
@@ -260,7 +261,7 @@ impl KeyHistory {
     /// backlog. When such a member returns, it may be unable to tell which part of its count the cluster already has,
     /// and so sets the count aside.
     pub(super) fn justifies_orphan(&self) -> bool {
-        self.writes.iter().any(Write::increments)
+        self.writes.iter().any(Write::has_increment)
             && (self.has_forgotten_state || self.writes.iter().any(|it| it.is_past_backlog))
     }
 
@@ -280,8 +281,8 @@ impl KeyHistory {
         required
     }
 
-    fn writes_where(&self, test: impl Fn(&Write) -> bool) -> BTreeSet<usize> {
-        (0..self.writes.len()).filter(|index| test(&self.writes[*index])).collect()
+    fn writes_where(&self, predicate: impl Fn(&Write) -> bool) -> BTreeSet<usize> {
+        (0..self.writes.len()).filter(|index| predicate(&self.writes[*index])).collect()
     }
 
     /// Prepares a request to the model, at a replica that has seen the writes in `seen`.
@@ -301,17 +302,17 @@ impl KeyHistory {
             .flat_map(|index| &self.writes[*index].effects)
             .chain(confirmed_expiries)
             .collect();
-        Request { seen, ranks: &self.ranks, stamp, wall }
+        Request { seen_effects: seen, ranks: &self.ranks, stamp, wall }
     }
 }
 
 impl Write {
     /// Whether the write removes anything, so that it leaves a tombstone.
-    pub(super) fn deletes(&self) -> bool {
+    pub(super) fn leaves_tombstone(&self) -> bool {
         self.effects.iter().any(Effect::is_delete)
     }
 
-    pub(super) fn increments(&self) -> bool {
+    pub(super) fn has_increment(&self) -> bool {
         self.call.actions.iter().any(|it| matches!(it, Action::Increment(_)))
     }
 

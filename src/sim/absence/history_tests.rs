@@ -26,7 +26,7 @@ impl KeyHistory {
         let lamport = Lamport(self.writes.len() as u64);
         let stamp = Stamp { epoch: Epoch(0), lamport, origin: Origin(node as u64) };
         let view = View { node, is_strong: false, seen: seen.iter().copied().collect() };
-        self.add(call(node, line), view, stamp, Vec::new())?;
+        self.add_write(call(node, line), view, stamp, Vec::new())?;
         self.acknowledge(vec![reply.to_owned()], false)
     }
 

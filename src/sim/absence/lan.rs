@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::losses::Losses;
 use super::oracle::{Coverage, Oracle};
-use super::progress::{self, Progress, Unserved};
+use super::progress::{self, Progress, UnservedRequest};
 use super::random::Scenario;
 use super::redis::SentCommand;
 use crate::protocol::clock::Clock;
@@ -20,7 +20,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::{
     DELTA_BYTES_MAX_DEFAULT, Durability, RETIRE_AFTER_DEFAULT, VOTERS_DEFAULT,
 };
-use crate::protocol::diagnosis::{Diagnoser, Service, Step};
+use crate::protocol::diagnosis::{Action, Diagnoser, Service};
 use crate::protocol::event::Event;
 use crate::protocol::id::ShardId;
 use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
@@ -65,23 +65,23 @@ pub(super) const HOME: u8 = 1;
 /// the key, so either ends this check.
 const SENTINEL_KEY: &str = "fixed";
 
-/// How many times `switch` waits 2 s for a switch to finish.
+/// How many times `switch_mode` waits 2 s for a switch to finish.
 const SWITCH_ATTEMPTS: usize = 10;
 
 /// How many times `rejoin_and_check` polls for convergence, at intervals of 0.5 s.
 const CONVERGENCE_POLLS_MAX: usize = 300;
 
 /// The cluster counts as converged once this many polls in a row find the nodes equal and nothing pending.
-const SETTLED_POLLS: usize = 4;
+const CONVERGED_POLLS_MIN: usize = 4;
 
 /// The settings of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Conditions {
     pub(super) seed: u64,
-    pub(super) laptops: usize,
+    pub(super) laptop_count: usize,
     pub(super) clock: Clock,
     /// `--backlog-size`; `None` is the default, which no run fills.
-    pub(super) backlog: Option<usize>,
+    pub(super) backlog_size: Option<usize>,
     /// The shards and replicas of a partitioned cluster, or `None` for an unpartitioned one.
     pub(super) layout: Option<Layout>,
     /// The maximum size of one chunk of a delta.
@@ -103,9 +103,9 @@ impl Default for Conditions {
         let clock = Clock::Lamport;
         Self {
             seed: 1,
-            laptops: 2,
+            laptop_count: 2,
             clock,
-            backlog: None,
+            backlog_size: None,
             layout: None,
             chunk_bytes: DELTA_BYTES_MAX_DEFAULT,
             decides_locally: false,
@@ -120,27 +120,27 @@ impl Default for Conditions {
 
 /// The whole cluster, at all places, and its checkers. Virtual time stops at the first failed check, which the oracle
 /// stores. It also stops when the two halves of a split cluster meet; see `is_split`.
-pub(super) struct Lan {
+pub(super) struct CheckedLan {
     pub(super) world: World,
     conditions: Conditions,
     /// The place of each node.
-    pub(super) places: Vec<u8>,
+    pub(super) locations: Vec<u8>,
     /// Checks replies and data against the merge rules. It also stores the trace, and the first failure of any checker.
     pub(super) oracle: Oracle,
     /// Checks that no data is lost without a conflict or an orphan.
     pub(super) losses: Losses,
     /// Checks that requests are answered.
     progress: Progress,
-    /// The mode that node 0 reported during the latest call of `switch`.
+    /// The mode that node 0 reported during the latest call of `switch_mode`.
     pub(super) mode: Mode,
     /// The `--consistency` with which each node runs.
     consistency_flags: Vec<Option<Mode>>,
     /// The reply to each request, by its token.
     replies: Vec<Option<String>>,
     /// The counts of the run so far. The method `result` adds the remaining fields.
-    result: Verdict,
+    verdict: Verdict,
     /// The nodes with an index below this must have [`SENTINEL_KEY`] after every step. 0 turns the check off.
-    sentinel_holders: usize,
+    sentinel_node_count: usize,
     /// Whether any node was warning its operator of a possible split when `retire_others` made it retire the others.
     has_warned_of_split: bool,
     /// Whether the cluster has split into two strong clusters, which cannot merge, and these have met. That can happen
@@ -151,15 +151,15 @@ pub(super) struct Lan {
     pub(super) conflict_observer: super::conflicts_tests::ConflictObserver,
 }
 
-impl Lan {
+impl CheckedLan {
     /// Starts a cluster with all nodes in the office, waits until it has converged, and writes `SENTINEL_KEY`.
     pub(super) fn new(conditions: Conditions) -> Self {
-        let Conditions { laptops, backlog, layout, .. } = conditions;
-        let initial_members = SERVERS + laptops;
+        let Conditions { laptop_count, backlog_size, layout, .. } = conditions;
+        let initial_members = SERVERS + laptop_count;
         let world = Self::build_world(conditions, initial_members);
         let mut lan = Self {
-            places: vec![OFFICE; initial_members + 1],
-            result: Verdict::new(&world),
+            locations: vec![OFFICE; initial_members + 1],
+            verdict: Verdict::new(&world),
             world,
             conditions,
             oracle: Oracle::default(),
@@ -168,7 +168,7 @@ impl Lan {
             mode: Mode::Eventual,
             consistency_flags: vec![None; initial_members + 1],
             replies: Vec::new(),
-            sentinel_holders: 0,
+            sentinel_node_count: 0,
             has_warned_of_split: false,
             is_split: false,
             #[cfg(test)]
@@ -176,13 +176,13 @@ impl Lan {
         };
         // A limited backlog may overflow, and replicas may then drop tombstones that an absent member still needs. Tell
         // the oracle not to count that as a fault.
-        lan.oracle.may_forget = backlog.is_some();
+        lan.oracle.may_forget_needed_state = backlog_size.is_some();
         lan.trace(&format!("{conditions:?}"));
         lan.advance(4 * SECOND);
         lan.rejoin_and_check();
         lan.run_unmodelled(0, &[&format!("SET {SENTINEL_KEY} 1")]);
         lan.rejoin_and_check();
-        lan.sentinel_holders = if layout.is_none() { initial_members } else { 0 };
+        lan.sentinel_node_count = if layout.is_none() { initial_members } else { 0 };
         lan
     }
 
@@ -190,7 +190,7 @@ impl Lan {
         let Conditions {
             seed,
             clock,
-            backlog,
+            backlog_size,
             layout,
             chunk_bytes,
             decides_locally,
@@ -217,7 +217,7 @@ impl Lan {
         };
         let link = Link { latency: Duration::from_millis(2), ..Link::default() };
         // The last node is a spare that is not a member. `start_spare_from` may start it from a backup.
-        let plan = Plan::idle(
+        let plan = Plan::without_acts(
             scenario.name(),
             seed,
             initial_members + 1,
@@ -234,7 +234,7 @@ impl Lan {
             has_startup: true,
             fold_interval: Some(fold_interval),
             decides_locally,
-            backlog_size: backlog,
+            backlog_size,
             ..Setup::plain(&plan)
         };
         let keeps_sent_messages = false;
@@ -248,11 +248,11 @@ impl Lan {
     /// Returns the result of the run so far. Its `fault` is the first failed check.
     pub(super) fn result(&self) -> Verdict {
         let (fault, lasted) = (self.oracle.fault.clone(), self.world.now().since(Time::START));
-        Verdict { fault, lasted, tally: *self.world.tally(), ..self.result.clone() }
+        Verdict { fault, lasted, tally: *self.world.tally(), ..self.verdict.clone() }
     }
 
     pub(super) fn coverage(&self) -> Coverage {
-        self.oracle.coverage(self.progress.answered, self.losses.keys_compared)
+        self.oracle.coverage(self.progress.answered_count, self.losses.compared_key_count)
     }
 
     fn fail(&mut self, what: &str) {
@@ -275,19 +275,19 @@ impl Lan {
                 self.progress.on_link_up(&self.world, *node, *peer);
             }
             match event.node() {
-                Some(node) => self.step(node, |world| world.perform_event(event)),
+                Some(node) => self.step_and_check(node, |world| world.perform_event(event)),
                 None => self.world.perform_event(event),
             }
         }
     }
 
     /// Performs a step at a node, and passes its results to the checkers.
-    fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) {
-        let Self { world, oracle, losses, places, result, .. } = self;
+    fn step_and_check(&mut self, node: usize, perform: impl FnOnce(&mut World)) {
+        let Self { world, oracle, losses, locations, verdict, .. } = self;
         let frames_before = world.frames(node);
         world.begin_step();
         perform(world);
-        result.steps += 1;
+        verdict.steps += 1;
         #[cfg(test)]
         self.conflict_observer.observe(world, node);
         // If the step has appended frames to the node's journal, they may contain new writes.
@@ -297,10 +297,10 @@ impl Lan {
         }
         // A pending request may be served by a node that its client's node can reach. The oracle checks the reply
         // against the states that such nodes had meanwhile, so record which writes this node has seen by now.
-        oracle.observe_views(world, node, |client_node| places[client_node] == places[node]);
+        oracle.observe_views(world, node, |client_node| locations[client_node] == locations[node]);
         self.observe_events(node);
         self.observe_replies();
-        let shard = self.world.shard(node).filter(|_| node < self.sentinel_holders);
+        let shard = self.world.shard(node).filter(|_| node < self.sentinel_node_count);
         if shard.is_some_and(|it| !it.store().reader().has_stored_value(SENTINEL_KEY.as_bytes())) {
             self.fail(&format!("node {node} has a partial store"));
         }
@@ -308,32 +308,34 @@ impl Lan {
 
     /// Passes the events of the last step, which `node` took, to the checkers.
     ///
-    /// `observe_keys` records, for every key, whether a replica has forgotten part of it or has orphans of it. A
+    /// `observe_forgetting_and_orphans` records, for every key, whether a replica has forgotten part of it or has orphans of it. A
     /// resync, a collection or a purge can change that, so it is called at those events.
     fn observe_events(&mut self, node: usize) {
-        let Self { world, oracle, losses, result, .. } = self;
+        let Self { world, oracle, losses, verdict, .. } = self;
         for event in &world.output().events {
             match event {
                 Event::Conflict(conflict) => {
-                    result.conflicts += 1;
+                    verdict.conflicts += 1;
                     losses.conflicted_keys.insert(records::text(&conflict.key));
                 }
                 // A resync has started.
                 Event::Rebuilding { why } => {
                     oracle.add_to_trace(world, None, format!("node {node} begins a join: {why:?}"));
-                    oracle.observe_keys(world);
+                    oracle.observe_forgetting_and_orphans(world);
                 }
                 // The node has met a member of another strong cluster.
                 Event::Strong(event) if matches!(**event, StrongEvent::Strangers { .. }) => {
                     self.is_split = true;
                 }
                 // The node has joined a peer's full copy with its own data.
-                Event::Rebuilt { .. } => oracle.observe_keys(world),
+                Event::Rebuilt { .. } => oracle.observe_forgetting_and_orphans(world),
                 // The node has collected tombstones or purged expired keys, perhaps some that an absent member still
                 // needs.
-                Event::Collected { .. } | Event::Expired { .. } if oracle.may_forget => {
-                    losses.may_have_forgotten = true;
-                    oracle.observe_keys(world)
+                Event::Collected { .. } | Event::Expired { .. }
+                    if oracle.may_forget_needed_state =>
+                {
+                    losses.may_have_forgotten_state = true;
+                    oracle.observe_forgetting_and_orphans(world)
                 }
                 _ => {}
             }
@@ -343,20 +345,20 @@ impl Lan {
     /// Passes the replies of the last step to the checkers. Fails the run if a request that had to be answered was
     /// refused or is overdue.
     fn observe_replies(&mut self) {
-        let Self { world, oracle, losses, progress, result, .. } = self;
+        let Self { world, oracle, losses, progress, verdict, .. } = self;
         let mut unserved = progress.overdue(world.now());
         for (token, reply) in &world.effects.client_replies {
-            result.writes += usize::from(matches!(reply, ClientReply::Answer(_, Some(_))));
+            verdict.writes += usize::from(matches!(reply, ClientReply::Answer(_, Some(_))));
             self.replies[token.0 as usize] = Some(oracle.on_reply(world, *token, reply));
             losses.on_reply(world, *token, reply);
             if self.conditions.scenario == Scenario::Losses {
                 losses
-                    .keys(*token)
+                    .keys_of_request(*token)
                     .for_each(|key| oracle.add_to_trace(world, key, format!("  -> {reply}")));
             }
             unserved = unserved.or(progress.on_reply(world.now(), *token, reply));
         }
-        if let Some(Unserved { key, what }) = unserved {
+        if let Some(UnservedRequest { key, what }) = unserved {
             oracle.fail_with_stall(world, Some(&key), &what);
         }
     }
@@ -374,22 +376,23 @@ impl Lan {
 
     /// Performs a crash, a graceful shutdown (`Act::End`) or another action of an operator, and tells the checkers of
     /// it.
-    pub(super) fn act(&mut self, act: Act) {
-        self.trace(&format!("{act:?}"));
-        if let Act::Crash(node) | Act::End(node) = act {
-            self.progress.on_node_lost(&self.world, &self.places, node);
+    pub(super) fn act(&mut self, perform_act: Act) {
+        self.trace(&format!("{perform_act:?}"));
+        if let Act::Crash(node) | Act::End(node) = perform_act {
+            self.progress.on_node_lost(&self.world, &self.locations, node);
         }
-        if let (Act::Crash(node), Durability::Interval) = (&act, self.conditions.durability) {
+        if let (Act::Crash(node), Durability::Interval) = (&perform_act, self.conditions.durability)
+        {
             self.losses.on_crash(&self.world, *node);
         }
-        if let Act::Restart(node) = act {
+        if let Act::Restart(node) = perform_act {
             self.consistency_flags[node] = self.world.setup.consistency_flag;
         }
-        match act {
+        match perform_act {
             Act::Restart(node) | Act::End(node) | Act::Retire { node, .. } => {
-                self.step(node, |world| world.perform(Happening::Act(act)))
+                self.step_and_check(node, |world| world.perform(Happening::Act(perform_act)))
             }
-            _ => self.world.perform(Happening::Act(act)),
+            _ => self.world.perform(Happening::Act(perform_act)),
         }
     }
 
@@ -400,19 +403,19 @@ impl Lan {
     }
 
     /// Moves nodes to a place. Only nodes at the same place reach each other.
-    pub(super) fn move_to(&mut self, nodes: &[usize], place: u8) {
-        self.trace(&format!("{nodes:?} go to place {place}"));
+    pub(super) fn move_to(&mut self, nodes: &[usize], location: u8) {
+        self.trace(&format!("{nodes:?} go to place {location}"));
         // Record what the replicas have forgotten or set aside as orphans, before the move changes who reaches whom.
-        self.oracle.observe_keys(&self.world);
+        self.oracle.observe_forgetting_and_orphans(&self.world);
         for node in nodes {
-            if std::mem::replace(&mut self.places[*node], place) != place {
-                self.progress.on_node_lost(&self.world, &self.places, *node);
+            if std::mem::replace(&mut self.locations[*node], location) != location {
+                self.progress.on_node_lost(&self.world, &self.locations, *node);
             }
         }
-        self.world.partition_network(&self.places);
+        self.world.partition_network(&self.locations);
         // A node that runs with `--consistency strong` after the cluster has switched back would delay its clients'
         // requests. Restart it with the current flag, as its operator would.
-        for node in nodes.iter().filter(|_| place == OFFICE) {
+        for node in nodes.iter().filter(|_| location == OFFICE) {
             if self.consistency_flags[*node] == Some(Mode::Strong)
                 && self.world.setup.consistency_flag != Some(Mode::Strong)
             {
@@ -424,8 +427,8 @@ impl Lan {
     /// Makes `node` retire all members that are at another place.
     pub(super) fn retire_others(&mut self, node: usize) {
         self.has_warned_of_split |= self.world.shard(node).and_then(Shard::split_warning).is_some();
-        for member in 0..self.places.len() {
-            if self.places[member] != self.places[node] {
+        for member in 0..self.locations.len() {
+            if self.locations[member] != self.locations[node] {
                 self.act(Act::Retire { node, member });
             }
         }
@@ -433,46 +436,47 @@ impl Lan {
 
     /// Requests a mode switch, and waits for it. A switch to strong mode leaves out the laptops that are away. Returns
     /// whether the switch finished. If it did not although the office has a majority, the run fails.
-    pub(super) fn switch(&mut self, to: Mode) -> bool {
-        let away = (0..self.places.len()).filter(|node| self.places[*node] != OFFICE);
-        let without: Vec<_> = away.filter(|_| to == Mode::Strong).map(id_of).collect();
+    pub(super) fn switch_mode(&mut self, to: Mode) -> bool {
+        let absent_nodes = (0..self.locations.len()).filter(|node| self.locations[*node] != OFFICE);
+        let left_out: Vec<_> = absent_nodes.filter(|_| to == Mode::Strong).map(id_of).collect();
         self.trace(&format!("switch to {to}"));
         let (order, layout) =
-            (SwitchOrder { without, ..SwitchOrder::to(to) }, self.conditions.layout);
-        let must_finish = progress::can_switch(&self.world, &self.places);
+            (SwitchOrder { without: left_out, ..SwitchOrder::to(to) }, self.conditions.layout);
+        let must_finish = progress::can_switch(&self.world, &self.locations);
         // A changed `--consistency` switches the mode only if a majority of all members runs with it. Only the nodes in
         // the office are restarted, so use the flag only if they are such a majority.
-        let running = self.world.hosts().map(|(node, _)| node);
-        let office = Vec::from_iter(running.filter(|node| self.places[*node] == OFFICE));
-        let by_flag = self.conditions.switches_by_flag
+        let running_nodes = self.world.hosts().map(|(node, _)| node);
+        let office_nodes =
+            Vec::from_iter(running_nodes.filter(|node| self.locations[*node] == OFFICE));
+        let switches_by_flag = self.conditions.switches_by_flag
             && self.world.setup.consistency_flag.unwrap_or_default() != to
-            && 2 * office.len() > self.world.hosts().count();
-        if by_flag {
+            && 2 * office_nodes.len() > self.world.hosts().count();
+        if switches_by_flag {
             self.trace(&format!("restarts with --consistency {to}"));
             self.world.setup.consistency_flag = Some(to);
-            office
+            office_nodes
                 .into_iter()
                 .flat_map(|node| [Act::End(node), Act::Restart(node)])
                 .for_each(|act| self.act(act));
         }
         for _ in 0..SWITCH_ATTEMPTS {
-            if !by_flag {
-                self.step(0, |world| world.request_switch(0, &order));
+            if !switches_by_flag {
+                self.step_and_check(0, |world| world.request_switch(0, &order));
             }
             self.advance(2 * SECOND);
             let Some(host) = self.world.host(0) else { break };
             self.mode = match layout {
                 None => host.home().map_or(self.mode, Shard::mode),
-                Some(_) => host.stored().table.mode,
+                Some(_) => host.stored_table().table.mode,
             };
             // A node with a changed flag already reports strong mode while it waits for the switch. So also check that
             // no node in the office still delays requests (`Posture::Held`).
-            let delays_requests = by_flag
+            let delays_requests = switches_by_flag
                 && self.world.shards().any(|(node, shard)| {
-                    self.places[node] == OFFICE && shard.posture() == Posture::Held
+                    self.locations[node] == OFFICE && shard.posture() == Posture::Held
                 });
             if self.world.settled_mode(0) == Some(to) && !delays_requests {
-                self.result.switches += 1;
+                self.verdict.switches += 1;
                 return true;
             }
         }
@@ -503,14 +507,14 @@ impl Lan {
 
     /// Starts the spare machine, which is the last node and not a member yet, from a backup.
     pub(super) fn start_spare_from(&mut self, backup: &Append) {
-        let spare = self.places.len() - 1;
+        let spare = self.locations.len() - 1;
         self.world.nodes[spare].disk.append(ShardId(0), backup);
         self.act(Act::Restart(spare));
     }
 
     /// Counts the orphans at all replicas.
-    pub(super) fn orphans(&self) -> usize {
-        self.world.replicas().map(|(.., shard)| shard.orphans().count()).sum()
+    pub(super) fn orphan_count(&self) -> usize {
+        self.world.data_replicas().map(|(.., shard)| shard.orphans().count()).sum()
     }
 
     /// Sends a command, or a transaction of commands separated by `; `. Returns the reply if it comes in time.
@@ -533,9 +537,9 @@ impl Lan {
         let parsed =
             Vec::from_iter(lines.iter().map(|it| SentCommand::new(database, it, self.wall())));
         match parsed[0].keys.first() {
-            Some(key) => self.progress.on_request(&self.world, &self.places, token, node, key),
+            Some(key) => self.progress.on_request(&self.world, &self.locations, token, node, key),
             // A command without a key is a flush, which deletes the sentinel key too.
-            None => self.sentinel_holders = 0,
+            None => self.sentinel_node_count = 0,
         }
         self.losses.on_request(token, parsed);
         match self.conditions.scenario {
@@ -543,13 +547,13 @@ impl Lan {
             Scenario::Losses => {
                 let what = format!("node {node}, database {}: {line}", database.index());
                 self.losses
-                    .keys(token)
+                    .keys_of_request(token)
                     .for_each(|key| self.oracle.add_to_trace(&self.world, key, what.clone()));
             }
         }
-        for (other, place) in self.places.iter().enumerate() {
+        for (other, location) in self.locations.iter().enumerate() {
             self.oracle.observe_views(&self.world, other, |client_node| {
-                self.places[client_node] == *place
+                self.locations[client_node] == *location
             });
         }
         let commands = lines.iter().map(|it| Command::new(it.split(' ')).in_database(database));
@@ -559,7 +563,7 @@ impl Lan {
     /// Runs a pipeline that the checkers are not told of. It may delete [`SENTINEL_KEY`], but no key that the oracle
     /// tracks.
     pub(super) fn run_unmodelled(&mut self, node: usize, lines: &[&str]) {
-        self.sentinel_holders = 0;
+        self.sentinel_node_count = 0;
         self.submit(node, lines.iter().map(|it| Command::new(it.split(' '))).collect(), LONG_WAIT);
     }
 
@@ -567,28 +571,28 @@ impl Lan {
     fn submit(&mut self, node: usize, pipeline: Vec<Command>, timeout: Duration) -> Option<String> {
         let pipeline: Vec<_> = (self.replies.len() as u64..).map(Token).zip(pipeline).collect();
         self.replies.extend(pipeline.iter().map(|_| None));
-        self.step(node, |world| world.with_host(node, |host| host.submit(pipeline)));
+        self.step_and_check(node, |world| world.with_host(node, |host| host.submit(pipeline)));
         self.advance_until(timeout, |lan| lan.replies.last().is_some_and(Option::is_some));
         self.replies.last()?.clone()
     }
 
     /// Moves all nodes to the office, waits until they converge, and compares every replica with the model.
     pub(super) fn rejoin_and_check(&mut self) {
-        self.move_to(&(0..self.places.len()).collect::<Vec<_>>(), OFFICE);
-        let mut settled_polls = 0;
+        self.move_to(&(0..self.locations.len()).collect::<Vec<_>>(), OFFICE);
+        let mut converged_polls = 0;
         for _ in 0..CONVERGENCE_POLLS_MAX {
             self.advance(SECOND / 2);
             if self.oracle.fault.is_some() || self.is_split {
                 return;
             }
-            settled_polls =
-                if self.world.unsettled_reason().is_none() { settled_polls + 1 } else { 0 };
-            if settled_polls == SETTLED_POLLS {
+            converged_polls =
+                if self.world.unconverged_reason().is_none() { converged_polls + 1 } else { 0 };
+            if converged_polls == CONVERGED_POLLS_MIN {
                 return self.check_converged();
             }
         }
         let what =
-            format!("did not converge: {}", self.world.unsettled_reason().unwrap_or_default());
+            format!("did not converge: {}", self.world.unconverged_reason().unwrap_or_default());
         self.oracle.fail_with_stall(&self.world, None, &what);
     }
 
@@ -603,22 +607,22 @@ impl Lan {
         if !self.has_warned_of_split {
             return self.fail("the cluster has split without a warning");
         }
-        self.move_to(&Vec::from_iter(0..self.places.len()), OFFICE);
+        self.move_to(&Vec::from_iter(0..self.locations.len()), OFFICE);
         self.advance_unobserved(LONG_WAIT);
         let cluster_id = |shard: &Shard| shard.hard_state().initial_config.as_ref().map(|it| it.id);
         let diagnose =
             |world: &World, shard: &Shard| Diagnoser::new(shard, None, world.now()).conclude(None);
         // A node must advise reuniting the cluster, and name exactly the nodes of the other side.
-        let misses_split = |(_, shard): &(usize, &Shard)| {
+        let is_misdiagnosed = |(_, shard): &(usize, &Shard)| {
             let diagnosis = diagnose(&self.world, shard);
             let words = Vec::from_iter(diagnosis.situation.split([' ', ',']));
             let is_named_iff_on_other_side = |(_, other): (usize, &Shard)| {
                 words.contains(&&*other.config().name) == (cluster_id(other) != cluster_id(shard))
             };
-            diagnosis.step != Some(Step::Reunite)
+            diagnosis.action != Some(Action::Reunite)
                 || !self.world.shards().all(is_named_iff_on_other_side)
         };
-        let misdiagnosed = self.world.shards().find(misses_split);
+        let misdiagnosed = self.world.shards().find(is_misdiagnosed);
         if let Some((node, diagnosis)) =
             misdiagnosed.map(|(node, it)| (node, diagnose(&self.world, it)))
         {
@@ -635,7 +639,7 @@ impl Lan {
         let mut diagnoses = self.world.shards().map(|(_, it)| diagnose(&self.world, it));
         let trouble = diagnoses.find(|it| it.service != Service::Normal).map(|it| it.to_string());
         drop(diagnoses);
-        if let Some(trouble) = trouble.or_else(|| self.world.unsettled_reason()) {
+        if let Some(trouble) = trouble.or_else(|| self.world.unconverged_reason()) {
             self.oracle.fail_with_stall(
                 &self.world,
                 None,
@@ -655,11 +659,12 @@ impl Lan {
 
     /// Runs the checks that apply only to a converged cluster.
     fn check_converged(&mut self) {
-        self.oracle.compare(&self.world);
+        self.oracle.check_final_contents(&self.world);
         if let Err((key, what)) = self.losses.check(&self.world) {
             self.oracle.fail_with_loss(&self.world, &key, &what);
         }
-        let with_quarantine = self.world.replicas().find(|(.., it)| it.counters().quarantined > 0);
+        let with_quarantine =
+            self.world.data_replicas().find(|(.., it)| it.counters().quarantined > 0);
         if let Some((node, ..)) = with_quarantine {
             self.fail(&format!("node {node} has quarantined a peer"));
         }

@@ -40,13 +40,13 @@ pub(super) struct Losses {
     pub(super) conflicted_keys: BTreeSet<String>,
     /// Whether a replica may have forgotten a delete or an expiry. Set when one collects tombstones or purges keys, if
     /// this run allows that before all absent members have them.
-    pub(super) may_have_forgotten: bool,
+    pub(super) may_have_forgotten_state: bool,
     /// All expiry times that commands have set on each key, in milliseconds. Each is a range, because a relative TTL
     /// starts at an unknown time between the request and its reply.
     expiries: BTreeMap<String, Vec<RangeInclusive<u64>>>,
     /// How many keys the last check compared with the model: those without a conflict, an orphan or a request of
     /// unknown outcome.
-    pub(super) keys_compared: usize,
+    pub(super) compared_key_count: usize,
 }
 
 struct Request {
@@ -71,8 +71,9 @@ impl Losses {
     /// request on the key may still run. Nor can it close to an expiry time, because the command could run before or
     /// after the expiry.
     pub(super) fn can_predict(&self, key: &str, WallTime(now): WallTime) -> bool {
-        let (before, after) = EXPIRY_MARGINS_MS;
-        !self.has_pending_request(key) && !self.may_expire_within(key, now - after..=now + before)
+        let (margin_before, margin_after) = EXPIRY_MARGINS_MS;
+        !self.has_pending_request(key)
+            && !self.may_expire_within(key, now - margin_after..=now + margin_before)
     }
 
     pub(super) fn on_request(&mut self, token: Token, commands: Vec<SentCommand>) {
@@ -80,7 +81,7 @@ impl Losses {
     }
 
     /// Returns the keys of a request, each once. `None` stands for a flush, which affects all keys.
-    pub(super) fn keys(&self, token: Token) -> impl Iterator<Item = Option<&str>> {
+    pub(super) fn keys_of_request(&self, token: Token) -> impl Iterator<Item = Option<&str>> {
         let commands = self.requests.get(&token).into_iter().flat_map(|it| &it.commands);
         let keys = commands.flat_map(|it| [it.keys.first(), it.keys.last()]);
         BTreeSet::from_iter(keys.map(|it| it.map(String::as_str))).into_iter()
@@ -108,7 +109,7 @@ impl Losses {
             // `source` and `target` are the same key, so there is nothing to inherit.
             let mut expiries = self.expiries.get(source).cloned().unwrap_or_default();
             expiries.retain(|_| source != target);
-            expiries.extend(command.expiries(wall));
+            expiries.extend(command.expiry_range(wall));
             self.expiries.entry(target.clone()).or_default().extend(expiries);
         }
         let origin =
@@ -120,14 +121,15 @@ impl Losses {
 
     /// Records the origins under which a node writes now. A node can take new origins while it runs.
     pub(super) fn observe_origins(&mut self, world: &World, node: usize) {
-        let replicas = world.replicas().filter(|(owner, ..)| *owner == node);
+        let replicas = world.data_replicas().filter(|(owner, ..)| *owner == node);
         self.node_of_origin.extend(replicas.map(|(.., shard)| (shard.config().origin, node)));
     }
 
     /// Call this before a node with `Durability::Interval` crashes. Marks its eventual-mode writes that are not synced
     /// yet as possibly lost.
     pub(super) fn on_crash(&mut self, world: &World, node: usize) {
-        let is_unsynced = |(writer, end)| writer == node && end > world.nodes[node].disk.durable();
+        let is_unsynced =
+            |(writer, end)| writer == node && end > world.nodes[node].disk.durable_end();
         for reply in self.requests.values_mut().filter_map(|it| it.reply.as_mut()) {
             reply.may_be_lost |= reply.journal_position.is_some_and(is_unsynced);
         }
@@ -135,14 +137,14 @@ impl Losses {
 
     /// Checks a converged cluster. The error is the first key that fails, and a description.
     pub(super) fn check(&mut self, world: &World) -> Result<(), (String, String)> {
-        let orphans = world.replicas().flat_map(|(.., shard)| shard.orphans());
-        let mut exempt: BTreeSet<_> = orphans.map(|it| records::text(&it.cell.key)).collect();
-        exempt.extend(self.conflicted_keys.iter().cloned());
+        let orphans = world.data_replicas().flat_map(|(.., shard)| shard.orphans());
+        let mut exempt_keys: BTreeSet<_> = orphans.map(|it| records::text(&it.cell.key)).collect();
+        exempt_keys.extend(self.conflicted_keys.iter().cloned());
         let mut redis = Redis::default();
         for Request { commands, reply } in self.requests.values() {
             let Some(reply) = reply else { continue };
             for (command, answer) in commands.iter().zip(&reply.answers) {
-                let may_be_forgotten = self.may_have_forgotten && command.deletes();
+                let may_be_forgotten = self.may_have_forgotten_state && command.is_del_or_persist();
                 let is_certain = !reply.may_be_lost && !may_be_forgotten;
                 redis.run(command, answer, is_certain);
                 // Exempt the target of `RENAME from to` in two cases:
@@ -150,16 +152,16 @@ impl Losses {
                 // - Deletes may have been forgotten. A write to `from` that the `RENAME` had not seen then stays in
                 //   `from`, while Redis would have moved it to `to`.
                 if let ([from, to], Answer::Ok) = (&command.keys[..], answer)
-                    && (exempt.contains(from) || self.may_have_forgotten)
+                    && (exempt_keys.contains(from) || self.may_have_forgotten_state)
                 {
-                    exempt.insert(to.clone());
+                    exempt_keys.insert(to.clone());
                 }
             }
         }
-        self.keys_compared = 0;
+        self.compared_key_count = 0;
         for (key, possible_values) in &redis.0 {
-            let must_match = !exempt.contains(key) && !self.has_pending_request(key);
-            self.keys_compared += usize::from(must_match);
+            let must_match = !exempt_keys.contains(key) && !self.has_pending_request(key);
+            self.compared_key_count += usize::from(must_match);
             self.check_key(world, key, must_match.then_some(possible_values))
                 .map_err(|it| (key.clone(), it))?;
         }
@@ -183,10 +185,10 @@ impl Losses {
         let mut readings = Vec::new();
         for time in times.filter(|time| !self.may_expire_within(key, time - margin..=time + margin))
         {
-            let mut all = serving_replicas(world, key)
+            let mut contents_by_replica = serving_replicas(world, key)
                 .map(|(_, shard)| read_contents(shard, key, WallTime(time)));
-            let shown = all.next().ok_or("no node has a replica")?;
-            if let Some(other) = all.find(|it| *it != shown) {
+            let shown = contents_by_replica.next().ok_or("no node has a replica")?;
+            if let Some(other) = contents_by_replica.find(|it| *it != shown) {
                 return Err(format!("one node shows {shown:?}, and another {other:?}"));
             }
             readings.push((WallTime(time), shown));
@@ -196,7 +198,7 @@ impl Losses {
                 let what =
                     match (value.missing_item(shown, *wall), value.expired_item(shown, *wall)) {
                         (Some(item), _) => format!("lacks {item}"),
-                        (_, Some(item)) if !self.may_have_forgotten => {
+                        (_, Some(item)) if !self.may_have_forgotten_state => {
                             format!("has the expired {item}")
                         }
                         _ => return None,

@@ -2,7 +2,7 @@
 //! checker detects it. In most tests a *laptop* leaves the other members (the *office*), both sides write the same key,
 //! and the laptop returns.
 
-use super::lan::{Conditions, HOME, LONG_WAIT, Lan, PURGE_WAIT, SECOND};
+use super::lan::{CheckedLan, Conditions, HOME, LONG_WAIT, PURGE_WAIT, SECOND};
 use super::scripted_tests::LAPTOP;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
@@ -10,11 +10,11 @@ use crate::protocol::operation::Mode;
 /// A key, and what the laptop and the office send while they are apart. `EXPIRE` stands for a TTL of 10 s.
 type Case = (&'static str, &'static [&'static str], &'static [&'static str]);
 
-fn lan(layout: Option<Layout>) -> Lan {
-    Lan::new(Conditions { layout, ..Conditions::default() })
+fn lan(layout: Option<Layout>) -> CheckedLan {
+    CheckedLan::new(Conditions { layout, ..Conditions::default() })
 }
 
-impl Lan {
+impl CheckedLan {
     /// Sends commands, inserting `key` as the first argument of each.
     fn send_each(&mut self, node: usize, key: &str, commands: &[&str]) {
         for command in commands {
@@ -36,16 +36,16 @@ impl Lan {
 /// Separates a laptop from the office, runs `cases` and brings the laptop back. The laptop writes first, and the office
 /// writes once the laptop's TTLs have run out.
 fn write_while_apart(
-    mut lan: Lan,
+    mut lan: CheckedLan,
     cases: &[Case],
     mode: Mode,
     node_with_higher_stamps: usize,
-) -> Lan {
+) -> CheckedLan {
     // Both sides share this counter before one increments it and the other resets it.
     lan.send_each(LAPTOP, "reset", &["INCRBY 1"]);
     lan.leave(&[LAPTOP]);
     if mode == Mode::Strong {
-        assert!(lan.switch(mode));
+        assert!(lan.switch_mode(mode));
     }
     lan.raise_stamps(node_with_higher_stamps);
     cases.iter().for_each(|(key, offline, _)| lan.send_each(LAPTOP, key, offline));
@@ -135,8 +135,11 @@ fn the_checker_fails_if_a_loss_has_no_reported_conflict() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_concurrent_with_a_purged_expiry_is_a_conflict() {
-    let mut lan =
-        Lan::new(Conditions { backlog: Some(0), has_short_timers: true, ..Conditions::default() });
+    let mut lan = CheckedLan::new(Conditions {
+        backlog_size: Some(0),
+        has_short_timers: true,
+        ..Conditions::default()
+    });
     lan.run_all(0, &["HSET s user one", &format!("PEXPIREAT s {}", lan.wall().0 + 20_000)]);
     lan.leave(&[LAPTOP]);
     lan.run_all(LAPTOP, &["PEXPIREAT s 900000"]);
@@ -167,7 +170,7 @@ fn causally_ordered_writes_are_no_conflict() {
         "SET 1", "INCRBY 1", "EXPIRE", "INCRBY 1", "DEL", "HSET a 1", "HDEL a", "RPUSH a", "EXPIRE",
     ];
     for (round, mode) in [Mode::Eventual, Mode::Strong, Mode::Eventual].into_iter().enumerate() {
-        assert!(round == 0 || lan.switch(mode));
+        assert!(round == 0 || lan.switch_mode(mode));
         // The office sees this write before it replaces it below, so the write must not cause a conflict either.
         lan.send_each(LAPTOP, "key8", &["SET 0"]);
         lan.rejoin_and_check();

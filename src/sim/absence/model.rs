@@ -21,12 +21,12 @@ pub(super) type Ranks = BTreeMap<String, Vec<u8>>;
 
 /// Orders effects: by stamp, and within a transaction by position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Order(Stamp, usize);
+struct EffectOrder(Stamp, usize);
 
 /// One change that a command made to the key.
 #[derive(Clone, Debug)]
 pub(super) struct Effect {
-    order: Order,
+    order: EffectOrder,
     /// If the writer knew that the key had expired, a time at or after that expiry, and otherwise 0. A
     /// `Change::Recreate` for an expiry up to this time does not discard the effect.
     expired_until: WallTime,
@@ -37,12 +37,12 @@ pub(super) struct Effect {
 enum Change {
     /// Writes or clears a part. The higher stamp wins.
     Assign(Part, Option<String>),
-    /// The sum of one writer's increments, of which the first had the order `since`. A `SET` or `DEL` that is ordered
+    /// The sum of one writer's increments, of which the first had the order `first_order`. A `SET` or `DEL` that is ordered
     /// after that first increment discards the whole sum.
-    Count { since: Order, sum: i64 },
-    /// Removes a set member or list element. The `Order` is that of the add that the writer had seen. If the same part
+    Count { first_order: EffectOrder, total: i64 },
+    /// Removes a set member or list element. The `EffectOrder` is that of the add that the writer had seen. If the same part
     /// was added again later, that add survives.
-    Retract(Part, Order),
+    Retract(Part, EffectOrder),
     /// Marks the first write after the key expired at this time. It discards the earlier effects whose writers did not
     /// know of that expiry, which are the key's old content.
     ///
@@ -70,9 +70,9 @@ enum Part {
 /// One request on one key.
 pub(super) struct Request<'a> {
     /// The effects that the replica has seen.
-    pub(super) seen: Vec<&'a Effect>,
+    pub(super) seen_effects: Vec<&'a Effect>,
     pub(super) ranks: &'a Ranks,
-    /// Higher than the stamps of all effects in `seen`.
+    /// Higher than the stamps of all effects in `seen_effects`.
     pub(super) stamp: Stamp,
     pub(super) wall: WallTime,
 }
@@ -86,10 +86,11 @@ impl Request<'_> {
     pub(super) fn run(&self, actions: &[Action]) -> (Vec<String>, Vec<Effect>) {
         let (mut replies, mut effects) = (Vec::new(), Vec::<Effect>::new());
         let mut expired_until =
-            self.seen.iter().map(|it| it.expired_until).max().unwrap_or_default();
+            self.seen_effects.iter().map(|it| it.expired_until).max().unwrap_or_default();
 
         for action in actions {
-            let mut value = Value::merge(self.seen.iter().copied().chain(&effects).collect());
+            let mut value =
+                Value::merge(self.seen_effects.iter().copied().chain(&effects).collect());
             let mut changes = Vec::new();
             let may_create_key =
                 matches!(action, Action::Increment(_) | Action::Put(..) | Action::Push(..));
@@ -98,15 +99,15 @@ impl Request<'_> {
                     // The key has expired, and its old content must never reappear. `Recreate` discards only parts
                     // whose `expired_until` is below its time. That time is normally the deadline, but must be raised
                     // if any part has an `expired_until` at or after the deadline.
-                    let expiry = value
+                    let recreate_time = value
                         .0
                         .values()
                         .map(|effect| WallTime(effect.expired_until.0 + 1))
                         .fold(deadline, WallTime::max);
-                    (value, expired_until) = (Value::default(), self.wall.max(expiry));
+                    (value, expired_until) = (Value::default(), self.wall.max(recreate_time));
                     changes.extend(
                         (may_create_key || *action == Action::DeleteExpired)
-                            .then_some(Change::Recreate(expiry)),
+                            .then_some(Change::Recreate(recreate_time)),
                     );
                 }
                 // Concurrent removals have emptied the key but left its TTL. A new key must not inherit that TTL.
@@ -116,7 +117,7 @@ impl Request<'_> {
                 }
                 _ => {}
             }
-            let order = Order(self.stamp, replies.len());
+            let order = EffectOrder(self.stamp, replies.len());
             replies.push(self.perform(action, &value, order, &mut changes));
             effects.extend(changes.into_iter().map(|change| Effect {
                 order,
@@ -132,11 +133,12 @@ impl Request<'_> {
         &self,
         action: &Action,
         value: &Value<'_>,
-        order: Order,
+        order: EffectOrder,
         changes: &mut Vec<Change>,
     ) -> String {
-        let (visible, writer) = (value.visible_type(), self.stamp.origin);
-        if visible.zip(action.required_type()).is_some_and(|(actual, needed)| actual != needed) {
+        let (visible_type, writer) = (value.visible_type(), self.stamp.origin);
+        if visible_type.zip(action.required_type()).is_some_and(|(actual, needed)| actual != needed)
+        {
             return WRONG_TYPE.to_owned();
         }
         let one_or_zero = |is_true: bool| u8::from(is_true).to_string();
@@ -149,12 +151,12 @@ impl Request<'_> {
                 changes.push(Change::Assign(Part::Whole, Some(new.clone())));
                 "OK".to_owned()
             }
-            Action::Delete => assign_if(visible.is_some(), Part::Whole, None),
+            Action::Delete => assign_if(visible_type.is_some(), Part::Whole, None),
             Action::Expire(deadline) if *deadline <= self.wall => {
-                assign_if(visible.is_some(), Part::Whole, None)
+                assign_if(visible_type.is_some(), Part::Whole, None)
             }
             Action::Expire(deadline) => {
-                assign_if(visible.is_some(), Part::Expiry, Some(deadline.0.to_string()))
+                assign_if(visible_type.is_some(), Part::Expiry, Some(deadline.0.to_string()))
             }
             Action::Persist => assign_if(value.expiry().is_some(), Part::Expiry, None),
             Action::DeleteExpired => String::new(),
@@ -163,8 +165,8 @@ impl Request<'_> {
                     return NOT_INTEGER.to_owned();
                 };
                 let own_count = value.0.get(&Part::Count(writer)).and_then(|it| it.count());
-                let (since, sum) = own_count.unwrap_or((order, 0));
-                changes.push(Change::Count { since, sum: sum + by });
+                let (first_order, total) = own_count.unwrap_or((order, 0));
+                changes.push(Change::Count { first_order, total: total + by });
                 (before + by).to_string()
             }
             Action::Put(key_type, name, new) => {
@@ -199,8 +201,8 @@ impl Request<'_> {
             }
             Action::Read(Type::String) => value.string().unwrap_or_else(|| "nil".to_owned()),
             Action::Read(key_type) => value.items(*key_type, self.ranks).join(" "),
-            Action::ReadType => visible.map_or("none", Type::name).to_owned(),
-            Action::ReadExpiry if visible.is_none() => "-2".to_owned(),
+            Action::ReadType => visible_type.map_or("none", Type::name).to_owned(),
+            Action::ReadExpiry if visible_type.is_none() => "-2".to_owned(),
             Action::ReadExpiry => {
                 value.expiry().map_or("-1".to_owned(), |deadline| deadline.0.to_string())
             }
@@ -215,23 +217,25 @@ impl Request<'_> {
         name: &str,
         changes: &mut Vec<Change>,
     ) -> bool {
-        let (found, rest): (Vec<_>, Vec<_>) =
+        let (removed_parts, remaining_parts): (Vec<_>, Vec<_>) =
             value.parts(key_type).partition(|(part, _)| part.name() == name);
-        if found.is_empty() {
+        if removed_parts.is_empty() {
             return false;
         }
         let removal = |(part, effect): (&Part, &Effect)| match part {
             Part::Field(..) => Change::Assign(part.clone(), None),
             _ => Change::Retract(part.clone(), effect.order),
         };
-        changes.extend(found.into_iter().map(removal));
+        changes.extend(removed_parts.into_iter().map(removal));
         // Removing the last item removes the TTL too.
-        if rest.is_empty() && value.expiry().is_some() {
+        if remaining_parts.is_empty() && value.expiry().is_some() {
             changes.push(Change::Assign(Part::Expiry, None));
         }
         // Concurrent writes may have given the key several types, of which only one is visible. Emptying that one
         // deletes the whole key, so that the others do not appear.
-        if rest.is_empty() && value.0.keys().filter_map(Part::key_type).any(|it| it != key_type) {
+        if remaining_parts.is_empty()
+            && value.0.keys().filter_map(Part::key_type).any(|it| it != key_type)
+        {
             changes.push(Change::Assign(Part::Whole, None));
         }
         true
@@ -244,20 +248,20 @@ impl<'a> Value<'a> {
         effects.sort_by_key(|it| it.order);
         let mut parts = BTreeMap::<Part, &Effect>::new();
         let mut recreations = Vec::new();
-        let mut whole_assigned_at = None;
+        let mut last_whole_assignment = None;
         for effect in effects {
             match &effect.change {
                 Change::Assign(part, _) => {
-                    whole_assigned_at =
-                        whole_assigned_at.max((*part == Part::Whole).then_some(effect.order));
+                    last_whole_assignment =
+                        last_whole_assignment.max((*part == Part::Whole).then_some(effect.order));
                     parts.insert(part.clone(), effect);
                 }
                 Change::Count { .. } => {
-                    let Order(stamp, _) = effect.order;
+                    let EffectOrder(stamp, _) = effect.order;
                     parts.insert(Part::Count(stamp.origin), effect);
                 }
-                Change::Retract(part, seen) => {
-                    if parts.get(part).is_some_and(|it| it.order <= *seen) {
+                Change::Retract(part, add_order) => {
+                    if parts.get(part).is_some_and(|it| it.order <= *add_order) {
                         parts.remove(part);
                     }
                 }
@@ -266,12 +270,12 @@ impl<'a> Value<'a> {
         }
         parts.retain(|_, effect| {
             // A sum of increments counts as written at its first increment.
-            let since = effect.count().map_or(effect.order, |(since, _)| since);
+            let first_order = effect.count().map_or(effect.order, |(first_order, _)| first_order);
             let is_cleared = matches!(effect.change, Change::Assign(_, None));
-            let is_replaced = Some(since) < whole_assigned_at;
+            let is_replaced = Some(first_order) < last_whole_assignment;
             let has_expired = recreations
                 .iter()
-                .any(|(order, expiry)| since < *order && effect.expired_until < *expiry);
+                .any(|(order, expiry)| first_order < *order && effect.expired_until < *expiry);
             !is_cleared && !is_replaced && !has_expired
         });
         Self(parts)
@@ -297,9 +301,11 @@ impl<'a> Value<'a> {
     /// Returns the string, with all writers' increments added to it.
     fn string(&self) -> Option<String> {
         let base = self.0.get(&Part::Whole).map(|it| it.value());
-        let sums = self.0.values().filter_map(|effect| effect.count()).map(|(_, sum)| sum);
-        match sums.reduce(|one, other| one + other) {
-            Some(sum) => Some((sum + base.and_then(|it| it.parse().ok()).unwrap_or(0)).to_string()),
+        let totals = self.0.values().filter_map(|effect| effect.count()).map(|(_, total)| total);
+        match totals.reduce(|one, other| one + other) {
+            Some(total) => {
+                Some((total + base.and_then(|it| it.parse().ok()).unwrap_or(0)).to_string())
+            }
             None => base.map(str::to_owned),
         }
     }
@@ -313,7 +319,7 @@ impl<'a> Value<'a> {
             // The store sorts a set's members by length first, and then by name.
             Type::Set => items.sort_by_key(|(name, _)| name.len()),
             Type::List => items.sort_by_cached_key(|(name, _)| ranks.get(*name)),
-            Type::Sorted => items.sort_by_key(|(_, score)| score.parse::<i64>().ok()),
+            Type::SortedSet => items.sort_by_key(|(_, score)| score.parse::<i64>().ok()),
             Type::String | Type::Hash => {}
         }
         items.into_iter().map(|(name, value)| format_item(name, value)).collect()
@@ -326,9 +332,13 @@ impl Effect {
         if let Change::Assign(_, Some(value)) = &self.change { value } else { "" }
     }
 
-    /// Returns `since` and `sum` of a `Change::Count`.
-    fn count(&self) -> Option<(Order, i64)> {
-        if let Change::Count { since, sum } = self.change { Some((since, sum)) } else { None }
+    /// Returns `first_order` and `total` of a `Change::Count`.
+    fn count(&self) -> Option<(EffectOrder, i64)> {
+        if let Change::Count { first_order, total } = self.change {
+            Some((first_order, total))
+        } else {
+            None
+        }
     }
 
     /// Whether the effect removes something and leaves no value, so that a replica can collect it.

@@ -62,12 +62,12 @@ pub(crate) struct Coverage {
 /// The checker for the merge rules. It also keeps the trace and the first failure of the other checkers.
 #[derive(Default)]
 pub(super) struct Oracle {
-    keys: BTreeMap<String, KeyHistory>,
+    histories: BTreeMap<String, KeyHistory>,
     /// The call on each key that may still run.
-    pending: BTreeMap<String, PendingKeyCall>,
+    pending_calls: BTreeMap<String, PendingKeyCall>,
     /// Whether this run lets a member get past the backlog. If not, a replica that forgets state which a member still
     /// needs fails the check.
-    pub(super) may_forget: bool,
+    pub(super) may_forget_needed_state: bool,
     /// The dots of the tombstones that joins have written in place of forgotten deletes; see `add_write`.
     join_tombstones: BTreeSet<Dot>,
     /// How many replies had to match the model exactly.
@@ -112,9 +112,9 @@ struct JournaledWrite {
     /// same step had purged the key before.
     replaces_expired: bool,
     /// Whether the write replaced the whole key, or created it.
-    starts_empty: bool,
+    starts_key_anew: bool,
     /// Whether the write has an *end marker*, the cell that records that the key has expired.
-    marks_expiry: bool,
+    has_end_marker: bool,
 }
 
 impl JournaledWrite {
@@ -125,11 +125,11 @@ impl JournaledWrite {
         let has_expired =
             Role::of(&cell.field) == Role::EndMarker || cell.seen.expired_until() > WallTime(0);
         self.replaces_expired |=
-            role::covers_older_cells(&cell.field) && has_expired && !was_purged;
+            role::supersedes_older_cells(&cell.field) && has_expired && !was_purged;
         // A *filler* is a tombstone that only uses up a dot. In strong mode, a write that creates a key begins with
         // one.
-        self.starts_empty |= role::clears_stored_cells(&cell.field) || role::is_filler(cell);
-        self.marks_expiry |= Role::of(&cell.field) == Role::EndMarker;
+        self.starts_key_anew |= role::clears_stored_cells(&cell.field) || role::is_filler(cell);
+        self.has_end_marker |= Role::of(&cell.field) == Role::EndMarker;
         self.has_value |= cell.content.value().is_some();
     }
 }
@@ -177,19 +177,21 @@ impl Oracle {
     /// request on the key is pending, close to one of its expiry times, or while a replica has seen only some of a
     /// write's dots.
     pub(super) fn can_predict(&self, world: &World, key: &str) -> bool {
-        let (now, (before, after)) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS);
-        let is_unsettled = |write: &Write| {
-            let is_partial = |(_, shard): (_, &Shard)| {
+        let (now, (margin_before, margin_after)) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS);
+        let is_unpredictable = |write: &Write| {
+            let has_only_some_dots = |(_, shard): (_, &Shard)| {
                 write
                     .dots
                     .windows(2)
                     .any(|pair| has_seen(shard, pair[0]) != has_seen(shard, pair[1]))
             };
-            write.expiries().any(|deadline| deadline.0 < now + before && now < deadline.0 + after)
-                || replicas(world, key).any(is_partial)
+            write
+                .expiries()
+                .any(|deadline| deadline.0 < now + margin_before && now < deadline.0 + margin_after)
+                || replicas(world, key).any(has_only_some_dots)
         };
-        !self.pending.contains_key(key)
-            && !self.keys.get(key).is_some_and(|it| it.writes.iter().any(is_unsettled))
+        !self.pending_calls.contains_key(key)
+            && !self.histories.get(key).is_some_and(|it| it.writes.iter().any(is_unpredictable))
     }
 
     /// Records a request before it is sent. Several `lines` are a transaction.
@@ -213,29 +215,29 @@ impl Oracle {
             let (positions, actions) = key_actions.into_iter().unzip();
             let call = Call { client_node, actions, wall: wall_at(world.now()) };
             let positions = (lines.len() > 1).then_some(positions);
-            self.keys.entry(key.to_owned()).or_default();
-            self.pending.insert(
+            self.histories.entry(key.to_owned()).or_default();
+            self.pending_calls.insert(
                 key.to_owned(),
                 PendingKeyCall { token, call, positions, views: Vec::new(), has_written: false },
             );
         }
     }
 
-    /// Adds a node's current view to each pending call that the node may serve. `reaches` says whether the node reaches
+    /// Adds a node's current view to each pending call that the node may serve. `reaches_client_node` says whether the node reaches
     /// a given client's node.
     pub(super) fn observe_views(
         &mut self,
         world: &World,
         node: usize,
-        reaches: impl Fn(usize) -> bool,
+        reaches_client_node: impl Fn(usize) -> bool,
     ) {
         for (key, pending) in self
-            .pending
+            .pending_calls
             .iter_mut()
-            .filter(|(_, it)| !it.has_written && reaches(it.call.client_node))
+            .filter(|(_, it)| !it.has_written && reaches_client_node(it.call.client_node))
         {
             let Some(shard) = replica(world, node, key) else { continue };
-            let view = view_of(node, shard, &self.keys[key]);
+            let view = view_of(node, shard, &self.histories[key]);
             // In strong mode, or with shards, any replica may serve the call. Otherwise only the client's own node
             // does.
             let client_forwards = replica(world, pending.call.client_node, key)
@@ -250,25 +252,25 @@ impl Oracle {
         }
     }
 
-    /// Adds the new writes that a step has appended to a node's journal, from frame `from` on, to their keys'
+    /// Adds the new writes that a step has appended to a node's journal, from frame `first_frame` on, to their keys'
     /// histories.
     ///
     /// One step may write and then merge other nodes' writes. The order of the journal tells which of those the writer
     /// had not seen.
-    pub(super) fn observe_writes(&mut self, world: &World, node: usize, from: usize) {
+    pub(super) fn observe_writes(&mut self, world: &World, node: usize, first_frame: usize) {
         let mut new_writes = BTreeMap::<_, JournaledWrite>::new();
-        let (mut merged_dots, mut purged) = (VersionVector::default(), BTreeSet::new());
-        for frame in world.nodes[node].disk.records(from) {
+        let (mut merged_dots, mut purged_keys) = (VersionVector::default(), BTreeSet::new());
+        for frame in world.nodes[node].disk.records(first_frame) {
             for record in record::read(frame, &mut None) {
                 if let Ok(Record::Purged(keys)) = &record {
-                    purged.extend(keys.iter().map(|(key, _)| key.clone()));
+                    purged_keys.extend(keys.iter().map(|(key, _)| key.clone()));
                 }
-                // `Held` adds dots to the version vector.
-                if let Ok(Record::Held(held)) = &record {
+                // `VectorDots` adds dots to the version vector.
+                if let Ok(Record::VectorDots(dots)) = &record {
                     new_writes.values_mut().for_each(|write| {
-                        write.dots_merged_later.merge(&held.without(&merged_dots))
+                        write.dots_merged_later.merge(&dots.without(&merged_dots))
                     });
-                    merged_dots.merge(held);
+                    merged_dots.merge(dots);
                 }
                 // `Lost` is a cell that lost its merge.
                 let Ok(Record::Cell(recorded) | Record::Lost(recorded)) = record else { continue };
@@ -276,7 +278,7 @@ impl Oracle {
                     records::text(&recorded.cell.key),
                     Dot { origin: recorded.stamp.origin, seq: recorded.seq },
                 );
-                let Some(history) = self.keys.get_mut(&key) else { continue };
+                let Some(history) = self.histories.get_mut(&key) else { continue };
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
                     // The cell belongs to a known write. It came from a peer, or a join has journaled one of the
                     // replica's own cells again.
@@ -295,7 +297,7 @@ impl Oracle {
                 {
                     history.ranks.insert(records::text(element), recorded.cell.field.to_vec());
                 }
-                let was_purged = purged.contains(&recorded.cell.key);
+                let was_purged = purged_keys.contains(&recorded.cell.key);
                 new_writes.entry((recorded.stamp, key)).or_default().add_cell(
                     dot,
                     &recorded.cell,
@@ -319,39 +321,44 @@ impl Oracle {
         stamp: Stamp,
         write: JournaledWrite,
     ) -> Result<(), String> {
-        self.observe_key(world, key);
-        let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
+        self.observe_forgetting_and_orphans_of(world, key);
+        let (Some(history), Some(shard)) = (self.histories.get_mut(key), replica(world, node, key))
         else {
             return Ok(());
         };
         let log_origin = shard.ledger().opened.as_ref().map(|it| it.origin);
-        let is_gone = |dot: &Dot| has_seen(shard, *dot) && shard.store().stamp(*dot).is_none();
+        let is_cell_dropped =
+            |dot: &Dot| has_seen(shard, *dot) && shard.store().stamp(*dot).is_none();
         let is_forgotten = |write: &Write| {
-            (write.deletes() || write.increments() || write.expiries().next().is_some())
-                && write.dots.iter().any(is_gone)
+            (write.leaves_tombstone() || write.has_increment() || write.expiries().next().is_some())
+                && write.dots.iter().any(is_cell_dropped)
         };
         // Clients' writes have the replica's origin or the log's. Only a join writes tombstones under another origin.
         let is_by_join = !write.has_value
             && ![Some(shard.config().origin), log_origin].contains(&Some(stamp.origin));
-        if is_by_join && write.marks_expiry {
+        if is_by_join && write.has_end_marker {
             // The join has deleted a key that expired while this node was disconnected. Work out which writes that
             // delete had seen. The replica has seen more by now, because the same step went on to merge the peer's
             // data. So leave out the writes whose cells it journaled after the delete, and those with a greater stamp.
             let mut seen = history
-                .writes_held(|dot| has_seen(shard, dot) && !write.cells_merged_later.contains(dot));
+                .seen_writes(|dot| has_seen(shard, dot) && !write.cells_merged_later.contains(dot));
             seen.retain(|index| history.writes[*index].stamp < stamp);
             let line = format!("  write {} at node {node} ends {seen:?}", history.writes.len());
             let (view, wall) = (View { node, is_strong: false, seen }, wall_at(world.now()));
-            let added = history.add_expiry_delete(view, wall, stamp, write.dots);
+            let result = history.add_expiry_delete(view, wall, stamp, write.dots);
             self.add_to_trace(world, Some(key), line);
-            return added;
+            return result;
         }
         // Suppose that the cluster has deleted a cell and collected the tombstone, and a member past the backlog
         // returns with that cell. Its join removes the cell, and writes a new tombstone for it (`docs/returning.md`).
         // The model already has the original delete, so it ignores this tombstone. If the tombstone removes more than
         // that delete did, the comparison with the model fails.
-        let is_known = write.dots.iter().all(|dot| self.join_tombstones.contains(dot));
-        if is_by_join && (is_known || self.may_forget && history.writes.iter().any(is_forgotten)) {
+        let is_known_join_tombstone =
+            write.dots.iter().all(|dot| self.join_tombstones.contains(dot));
+        if is_by_join
+            && (is_known_join_tombstone
+                || self.may_forget_needed_state && history.writes.iter().any(is_forgotten))
+        {
             self.join_tombstones.extend(write.dots);
             return Ok(());
         }
@@ -367,17 +374,18 @@ impl Oracle {
         stamp: Stamp,
         write: JournaledWrite,
     ) -> Result<(), String> {
-        let JournaledWrite { dots, dots_merged_later, replaces_expired, starts_empty, .. } = write;
-        let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
+        let JournaledWrite { dots, dots_merged_later, replaces_expired, starts_key_anew, .. } =
+            write;
+        let (Some(history), Some(shard)) = (self.histories.get_mut(key), replica(world, node, key))
         else {
             return Ok(());
         };
-        let Some(pending) = self.pending.get_mut(key).filter(|it| !it.has_written) else {
+        let Some(pending) = self.pending_calls.get_mut(key).filter(|it| !it.has_written) else {
             return Err(format!("node {node} wrote {stamp} without a command"));
         };
         pending.has_written = true;
         let mut seen =
-            history.writes_held(|dot| has_seen(shard, dot) && !dots_merged_later.contains(dot));
+            history.seen_writes(|dot| has_seen(shard, dot) && !dots_merged_later.contains(dot));
         // `dots_merged_later` may include dots that the node had already seen before this step, so the line above may
         // have left out writes that the writer had seen. Add them back from the node's previous view.
         let previous_view = pending.views.iter().rfind(|it| it.node == node);
@@ -388,7 +396,7 @@ impl Oracle {
         let mut call = pending.call.clone();
         // A request whose outcome was unknown may run long after it was sent, when its key has expired. So if the write
         // found the key empty, run the model at the log's clock instead of the time of sending.
-        if view.is_strong && starts_empty {
+        if view.is_strong && starts_key_anew {
             call.wall = call.wall.max(shard.ledger().wall);
         }
         let line = format!(
@@ -396,23 +404,23 @@ impl Oracle {
             history.writes.len(),
             view.seen
         );
-        let added = history.add(call, view, stamp, dots);
+        let result = history.add_write(call, view, stamp, dots);
         // The roster does not always show that a writer is past the backlog. A node that was restored from an old copy
         // of its data directory is still a member, but may lack writes whose tombstones the others have already
         // collected. So compare the replicas instead: the writer is past the backlog if another replica has collected
         // up to dots that the writer lacks, or has a later fold.
         let has_left_writer_behind = |(_, other): (_, &Shard)| {
-            !shard.state().context().covers(other.horizon())
+            !shard.state().causal_context().covers(other.horizon())
                 || other.vector().fold_order() > shard.vector().fold_order()
         };
         if let Some(write) = history.writes.last_mut() {
             write.replaces_expired = replaces_expired;
             write.is_past_backlog =
-                self.may_forget && replicas(world, key).any(has_left_writer_behind);
+                self.may_forget_needed_state && replicas(world, key).any(has_left_writer_behind);
         }
         self.add_to_trace(world, Some(key), line);
-        self.observe_key(world, key);
-        added
+        self.observe_forgetting_and_orphans_of(world, key);
+        result
     }
 
     /// Checks a reply, and returns it as text.
@@ -427,22 +435,23 @@ impl Oracle {
             ClientReply::Refused(_) | ClientReply::NeedsStrong => format!("refused: {outcome}"),
             ClientReply::Unknown | ClientReply::Unexpected(_) => format!("unknown: {outcome}"),
         };
-        let calls: Vec<_> = self.pending.extract_if(.., |_, it| it.token == token).collect();
+        let calls: Vec<_> = self.pending_calls.extract_if(.., |_, it| it.token == token).collect();
         for (key, pending) in calls {
             self.add_to_trace(world, Some(&key), format!("  -> {reply}"));
-            self.observe_key(world, &key);
-            let checked = match outcome {
+            self.observe_forgetting_and_orphans_of(world, &key);
+            let result = match outcome {
                 ClientReply::Answer(answer, _) => self.check_reply(&key, &pending, answer),
                 ClientReply::Unexpected(what) => Err(format!("the reply is {what}")),
                 ClientReply::Unknown => {
                     // The call may still run, so it stays pending unless it has already written.
-                    self.pending.extend((!pending.has_written).then(|| (key.clone(), pending)));
+                    self.pending_calls
+                        .extend((!pending.has_written).then(|| (key.clone(), pending)));
                     Ok(())
                 }
                 _ if pending.has_written => Err("a refused command wrote".to_owned()),
                 _ => Ok(()),
             };
-            checked.unwrap_or_else(|what| self.fail(world, Some(&key), &what));
+            result.unwrap_or_else(|what| self.fail(world, Some(&key), &what));
         }
         reply
     }
@@ -461,7 +470,7 @@ impl Oracle {
                 .collect(),
             (Some(_), other) => return Err(format!("the transaction's reply is {other:?}")),
         };
-        let history = self.keys.get_mut(key).expect("a key with an open call has a history");
+        let history = self.histories.get_mut(key).expect("a key with an open call has a history");
         self.replies_exact += usize::from(history.is_exact());
         let write_index = history.latest_client_write().filter(|_| pending.has_written);
         match write_index.map(|index| history.writes[index].view.node) {
@@ -476,18 +485,18 @@ impl Oracle {
     }
 
     /// Records, for every key, whether replicas have forgotten part of it or hold orphans of it.
-    pub(super) fn observe_keys(&mut self, world: &World) {
-        for key in Vec::from_iter(self.keys.keys().cloned()) {
-            self.observe_key(world, &key);
+    pub(super) fn observe_forgetting_and_orphans(&mut self, world: &World) {
+        for key in Vec::from_iter(self.histories.keys().cloned()) {
+            self.observe_forgetting_and_orphans_of(world, &key);
         }
     }
 
-    /// Like `observe_keys` for one key. Fails the check if the key has an orphan that its history does not justify.
-    fn observe_key(&mut self, world: &World, key: &str) {
+    /// Like `observe_forgetting_and_orphans` for one key. Fails the check if the key has an orphan that its history does not justify.
+    fn observe_forgetting_and_orphans_of(&mut self, world: &World, key: &str) {
         for (node, shard) in replicas(world, key) {
-            let Some(history) = self.keys.get_mut(key) else { return };
+            let Some(history) = self.histories.get_mut(key) else { return };
             let was_exact = history.is_exact();
-            if self.may_forget {
+            if self.may_forget_needed_state {
                 observe_forgetting(history, key, shard, wall_at(world.now()));
             }
             for orphan in shard.orphans().filter(|it| *it.cell.key == *key.as_bytes()) {
@@ -509,9 +518,9 @@ impl Oracle {
     }
 
     /// Compares every key of a converged cluster with the model.
-    pub(super) fn compare(&mut self, world: &World) {
-        self.pending.clear();
-        self.observe_keys(world);
+    pub(super) fn check_final_contents(&mut self, world: &World) {
+        self.pending_calls.clear();
+        self.observe_forgetting_and_orphans(world);
         let wall = wall_at(world.now());
         let check = |key: &str, history: &KeyHistory| {
             // The first replica is compared with the model, and the others with the first.
@@ -533,17 +542,17 @@ impl Oracle {
             Ok(())
         };
         if let Some((key, what)) =
-            self.keys.iter().find_map(|(key, it)| Some((key.clone(), check(key, it).err()?)))
+            self.histories.iter().find_map(|(key, it)| Some((key.clone(), check(key, it).err()?)))
         {
             self.fail(world, Some(&key), &what);
         }
     }
 
     pub(super) fn coverage(&self, answers_owed: usize, keys_lossless: usize) -> Coverage {
-        let written = || self.keys.values().filter(|it| !it.writes.is_empty());
-        let keys_exact = written().filter(|it| it.is_exact()).count();
+        let written_keys = || self.histories.values().filter(|it| !it.writes.is_empty());
+        let keys_exact = written_keys().filter(|it| it.is_exact()).count();
         Coverage {
-            keys: written().count(),
+            keys: written_keys().count(),
             keys_exact,
             replies_exact: self.replies_exact,
             answers_owed,
@@ -585,7 +594,7 @@ pub(super) fn serving_replicas<'a>(
     key: &'a str,
 ) -> impl Iterator<Item = (usize, &'a Shard)> {
     let shard = world.shard_of(key);
-    world.placed_replicas().filter(move |(_, id, _)| *id == shard).map(|(node, _, it)| (node, it))
+    world.listed_replicas().filter(move |(_, id, _)| *id == shard).map(|(node, _, it)| (node, it))
 }
 
 /// Lists the role and stamp of each cell that a replica has of `key`, for a failure message.
@@ -608,7 +617,7 @@ fn describe_cells(shard: &Shard, key: &str) -> String {
 pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
     let (database, name) = Database::split(key.as_bytes());
     Contents::read(&records::text(name), |line| {
-        let prepared = Command::new(line.split(' ')).in_database(database).plain();
+        let prepared = Command::new(line.split(' ')).in_database(database).prepare_unwrapped();
         let task = prepared.task(wall).expect("the reads are valid");
         // `dice` is the seed of random commands, which these reads are not.
         reply_text(&task.read_store(shard.store(), Moment { wall, dice: 0 }).answer)
@@ -623,30 +632,32 @@ pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Content
 ///
 /// Also sets `is_past_backlog` on each missing write for whose writer the replica no longer keeps tombstones.
 fn observe_forgetting(history: &mut KeyHistory, key: &str, shard: &Shard, wall: WallTime) {
-    let seen = history.writes_held(|dot| has_seen(shard, dot));
+    let seen = history.seen_writes(|dot| has_seen(shard, dot));
     for missing_index in (0..history.writes.len()).filter(|index| !seen.contains(index)) {
         let writer = id_of(history.writes[missing_index].view.node);
         // The replica has collected tombstones, and collection no longer waits for the writer.
         history.writes[missing_index].is_past_backlog |= !shard.horizon().is_empty()
-            && shard.roster().awaited().all(|(member, _)| member != writer);
-        let missing = &history.writes[missing_index];
+            && shard.roster().awaited_members().all(|(member, _)| member != writer);
+        let missing_write = &history.writes[missing_index];
         history.has_forgotten_state |= seen.iter().any(|index| {
-            let write = &history.writes[*index];
-            let is_concurrent = !missing.view.seen.contains(index);
-            let is_folded = write.dots.iter().any(|dot| shard.state().fold_holds(*dot));
-            let is_gone = |dot: &Dot| {
+            let seen_write = &history.writes[*index];
+            let is_concurrent = !missing_write.view.seen.contains(index);
+            let is_folded = seen_write.dots.iter().any(|dot| shard.state().is_folded(*dot));
+            let is_cell_dropped = |dot: &Dot| {
                 (is_folded || shard.horizon().contains(*dot)) && shard.store().stamp(*dot).is_none()
             };
-            let is_collected = write.dots.iter().any(is_gone);
+            let is_collected = seen_write.dots.iter().any(is_cell_dropped);
             // A purgeable key counts as purged, because the replica purges it in the very step that merges the missing
             // write.
-            let is_purged = write.expiries().any(|deadline| deadline <= wall)
+            let is_purged = seen_write.expiries().any(|deadline| deadline <= wall)
                 && (is_collected
-                    || missing.is_past_backlog
-                        && shard.store().is_purgeable_at(key.as_bytes(), shard.config().node));
-            let forgot_delete = is_concurrent && is_collected && write.deletes();
-            let forgot_increment = is_folded && write.increments();
-            let affects_missing_write = is_concurrent || missing.is_past_backlog;
+                    || missing_write.is_past_backlog
+                        && shard
+                            .store()
+                            .is_declared_purgeable_by(key.as_bytes(), shard.config().node));
+            let forgot_delete = is_concurrent && is_collected && seen_write.leaves_tombstone();
+            let forgot_increment = is_folded && seen_write.has_increment();
+            let affects_missing_write = is_concurrent || missing_write.is_past_backlog;
             forgot_delete || affects_missing_write && (is_purged || forgot_increment)
         });
     }
@@ -662,13 +673,13 @@ fn replicas<'a>(world: &'a World, key: &'a str) -> impl Iterator<Item = (usize, 
 
 /// Whether the replica has seen `dot`, according to its version vector or its latest fold. The cell itself may be gone.
 fn has_seen(shard: &Shard, dot: Dot) -> bool {
-    shard.state().context().contains(dot)
+    shard.state().causal_context().contains(dot)
 }
 
 fn view_of(node: usize, shard: &Shard, history: &KeyHistory) -> View {
     View {
         node,
         is_strong: shard.state().epoch().is_strong(),
-        seen: history.writes_held(|dot| has_seen(shard, dot)),
+        seen: history.seen_writes(|dot| has_seen(shard, dot)),
     }
 }

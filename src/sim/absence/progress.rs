@@ -20,7 +20,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::requests::ClientReply;
-use crate::sim::world::{World, number_of};
+use crate::sim::world::{World, index_of};
 
 /// The longest wait for an answer: several failures in a row may each take a second to detect.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -32,13 +32,13 @@ const OPENING_ROUND_TRIPS: u32 = 5;
 #[derive(Default)]
 pub(super) struct Progress {
     /// The requests that are owed an answer and still wait for it.
-    owed: BTreeMap<Token, OwedRequest>,
+    owed_requests: BTreeMap<Token, OwedRequest>,
     /// The time from which a link is usable, by node, peer and the number of their connection.
     usable_at: BTreeMap<(usize, usize, u32), Time>,
     /// The time by which all nodes have detected the loss of the last node that left or stopped.
     loss_detected_at: Time,
     /// How many answers were owed and came.
-    pub(super) answered: usize,
+    pub(super) answered_count: usize,
 }
 
 struct OwedRequest {
@@ -51,7 +51,7 @@ struct OwedRequest {
 }
 
 /// A request that was owed an answer and got none.
-pub(super) struct Unserved {
+pub(super) struct UnservedRequest {
     pub(super) key: String,
     pub(super) what: String,
 }
@@ -61,25 +61,26 @@ impl Progress {
     pub(super) fn on_request(
         &mut self,
         world: &World,
-        places: &[u8],
+        locations: &[u8],
         token: Token,
         node: usize,
         key: &str,
     ) {
         let is_usable = |peer: usize| {
-            let usable_at = self.usable_at.get(&(node, peer, world.network.connection(node, peer)));
+            let usable_at =
+                self.usable_at.get(&(node, peer, world.network.connection_number(node, peer)));
             world.network.is_connected(node, peer)
                 && usable_at.is_some_and(|usable_at| *usable_at <= world.now())
         };
         let is_linked =
-            |other: usize| places[other] == OFFICE && (other == node || is_usable(other));
+            |other: usize| locations[other] == OFFICE && (other == node || is_usable(other));
         if is_linked(node) && has_majority(world, world.shard_of(key), is_linked) {
             // A routed write has a ticket only in strong mode. A returning laptop may have missed a switch, and believe
             // in a mode that has ended. So also check the mode at node 0, which is a server and never leaves.
             let is_strong =
                 [node, 0].iter().all(|it| world.settled_mode(*it) == Some(Mode::Strong));
             let lacks_ticket = world.setup.layout.is_some() && !is_strong;
-            self.owed.insert(
+            self.owed_requests.insert(
                 token,
                 OwedRequest { node, key: key.to_owned(), sent_at: world.now(), lacks_ticket },
             );
@@ -89,16 +90,16 @@ impl Progress {
     /// Records that a node has learned of a new link.
     pub(super) fn on_link_up(&mut self, world: &World, node: usize, peer: usize) {
         let usable_at = world.now() + world.network.round_trip(node, peer) * OPENING_ROUND_TRIPS;
-        self.usable_at.insert((node, peer, world.network.connection(node, peer)), usable_at);
+        self.usable_at.insert((node, peer, world.network.connection_number(node, peer)), usable_at);
     }
 
     /// Records that a node has left its place or has stopped. Requests that depended on it are no longer owed an
     /// answer.
-    pub(super) fn on_node_lost(&mut self, world: &World, places: &[u8], node: usize) {
+    pub(super) fn on_node_lost(&mut self, world: &World, locations: &[u8], node: usize) {
         // The simulator adds a jitter of up to an eighth to the detection time.
         self.loss_detected_at = world.now() + world.plan().detection * 9 / 8;
-        let stays = |other: usize| other != node && places[other] == OFFICE;
-        self.owed.retain(|_, request| {
+        let stays = |other: usize| other != node && locations[other] == OFFICE;
+        self.owed_requests.retain(|_, request| {
             stays(request.node) && has_majority(world, world.shard_of(&request.key), stays)
         });
     }
@@ -110,10 +111,10 @@ impl Progress {
         now: Time,
         token: Token,
         outcome: &ClientReply,
-    ) -> Option<Unserved> {
-        let owed = self.owed.remove(&token)?;
+    ) -> Option<UnservedRequest> {
+        let owed = self.owed_requests.remove(&token)?;
         match outcome {
-            ClientReply::Answer(..) | ClientReply::NeedsStrong => self.answered += 1,
+            ClientReply::Answer(..) | ClientReply::NeedsStrong => self.answered_count += 1,
             ClientReply::Unknown if owed.lacks_ticket && owed.sent_at <= self.loss_detected_at => {}
             _ => return Some(owed.unserved(now, &outcome.to_string())),
         }
@@ -121,25 +122,26 @@ impl Progress {
     }
 
     /// Returns the oldest request that is owed an answer, if it has waited for longer than `WAIT_MAX`.
-    pub(super) fn overdue(&self, now: Time) -> Option<Unserved> {
-        let oldest = self.owed.values().next().filter(|it| now.since(it.sent_at) > WAIT_MAX)?;
+    pub(super) fn overdue(&self, now: Time) -> Option<UnservedRequest> {
+        let oldest =
+            self.owed_requests.values().next().filter(|it| now.since(it.sent_at) > WAIT_MAX)?;
         Some(oldest.unserved(now, "no reply"))
     }
 }
 
 impl OwedRequest {
-    fn unserved(&self, now: Time, reply: &str) -> Unserved {
+    fn unserved(&self, now: Time, reply: &str) -> UnservedRequest {
         let (node, wait) = (self.node, now.since(self.sent_at));
         let what =
             format!("node {node} reaches a majority, but its client has {reply} after {wait:.1?}");
-        Unserved { key: self.key.clone(), what }
+        UnservedRequest { key: self.key.clone(), what }
     }
 }
 
 /// Whether a mode switch must be able to finish, because the office has a majority of every shard.
-pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
-    let mut shards = world.replicas().map(|(_, id, _)| id).chain([CONTROL]);
-    shards.all(|id| has_majority(world, id, |node| places[node] == OFFICE))
+pub(super) fn can_switch(world: &World, locations: &[u8]) -> bool {
+    let mut shards = world.data_replicas().map(|(_, id, _)| id).chain([CONTROL]);
+    shards.all(|id| has_majority(world, id, |node| locations[node] == OFFICE))
 }
 
 /// Whether the present nodes are a majority of the nodes that serve a shard, and in strong mode also of its voters.
@@ -148,12 +150,12 @@ pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
 fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> bool) -> bool {
     let is_majority_present = |members: Vec<NodeId>| {
         members.is_empty()
-            || 2 * members.iter().filter(|it| is_present(number_of(**it))).count() > members.len()
+            || 2 * members.iter().filter(|it| is_present(index_of(**it))).count() > members.len()
     };
     world.hosts().filter(|(node, _)| is_present(*node)).all(|(_, host)| {
         let status = host.shard(shard).map(|it| it.strong_status());
         let voters = status.iter().filter(|it| it.mode == Mode::Strong).flat_map(|it| &it.voters);
-        let serving_nodes = match host.stored().table.placement(shard) {
+        let serving_nodes = match host.stored_table().table.placement(shard) {
             Some(placement) => placement.serving().collect(),
             None => (0..world.setup.initial_members).map(|node| world.id(node)).collect(),
         };

@@ -1,6 +1,6 @@
-//! Generates the scenarios `laptops` and `laptops-losses` of `quorumor simulate`.
+//! Generates the scenarios `laptop_count` and `laptop_count-losses` of `quorumor simulate`.
 //!
-//! The cluster (`Lan`) has 3 *servers* and some *laptops*. Each node is at a numbered location, its `place`, and
+//! The cluster (`CheckedLan`) has 3 *servers* and some *laptops*. Each node is at a numbered location, its `place`, and
 //! reaches only the nodes at the same one. The servers stay in the `OFFICE`, while the laptops go to other locations
 //! and return. A *history* is one run, in which clients send random commands, laptops come and go, nodes restart and
 //! the mode is switched.
@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 use super::command::{Action, Type};
-use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, PURGE_WAIT, SECOND, SERVERS};
+use super::lan::{CheckedLan, Conditions, HOME, LONG_WAIT, OFFICE, PURGE_WAIT, SECOND, SERVERS};
 use super::oracle::Coverage;
 use super::redis::SentCommand;
 use crate::protocol::clock::Clock;
@@ -35,11 +35,11 @@ use crate::sim::trial::Verdict;
 pub(crate) const SCENARIOS: [Scenario; 2] = [Scenario::Merges, Scenario::Losses];
 
 /// The number of steps in a history. A step is one random action, such as some requests, a restart or a wait.
-const STEPS: usize = 50;
+const TURN_COUNT: usize = 50;
 
 /// In `Scenario::Losses`, clients move on to new keys after this many steps. A key that has had one conflict is never
 /// checked for lost data again, so with fixed names there would soon be nothing left to check.
-const STEPS_PER_KEY_SUFFIX: usize = 8;
+const TURNS_PER_KEY_SUFFIX: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scenario {
@@ -71,19 +71,20 @@ impl Scenario {
     }
 }
 
-/// Runs one history, and appends its trace to `story` if given. `nodes` is the number of servers and laptops together.
+/// Runs one history, and appends its trace to `story` if given. `node_count` is the number of servers and laptops together.
 /// There is always at least one laptop.
 pub(crate) fn run(
     scenario: Scenario,
     seed: u64,
-    nodes: Option<usize>,
+    node_count: Option<usize>,
     story: Option<&mut Story>,
 ) -> (Verdict, Coverage) {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let laptops = nodes.map_or(2, |it| it.saturating_sub(SERVERS).max(1));
-    let replicas = if rng.bool() && laptops > 1 { 5 } else { 3 };
+    let laptop_count = node_count.map_or(2, |it| it.saturating_sub(SERVERS).max(1));
+    let replicas = if rng.bool() && laptop_count > 1 { 5 } else { 3 };
     let layout = Layout::new(2, replicas).ok().filter(|_| rng.u8(..4) == 0);
-    let mut conditions = Conditions { seed, laptops, layout, scenario, ..Conditions::default() };
+    let mut conditions =
+        Conditions { seed, laptop_count, layout, scenario, ..Conditions::default() };
     if seed % 16 == 9 {
         conditions.level = LEVEL_PREVIOUS;
     }
@@ -91,7 +92,7 @@ pub(crate) fn run(
     if !has_default_settings {
         conditions = Conditions {
             clock: [Clock::Lamport, Clock::Hybrid][rng.usize(..2)],
-            backlog: [None, None, Some(0), Some(0), Some(1_000), Some(4_000)][rng.usize(..6)],
+            backlog_size: [None, None, Some(0), Some(0), Some(1_000), Some(4_000)][rng.usize(..6)],
             chunk_bytes: [200, conditions.chunk_bytes][rng.usize(..2)],
             decides_locally: rng.bool(),
             has_short_timers: true,
@@ -107,8 +108,8 @@ pub(crate) fn run(
     let mut driver = Driver {
         scenario,
         key_suffix: 0,
-        lan: Lan::new(conditions),
-        nodes: SERVERS + laptops,
+        lan: CheckedLan::new(conditions),
+        node_count: SERVERS + laptop_count,
         switches_mode,
         may_split: !has_default_settings && layout.is_none() && rng.u8(..4) == 0,
         may_restore: !has_default_settings && layout.is_none(),
@@ -120,7 +121,7 @@ pub(crate) fn run(
     driver.run();
     driver.lan.check_and_end_split();
     if let Some(story) = story {
-        driver.lan.oracle.trace.iter().for_each(|(at, _, line)| story.line(*at, line));
+        driver.lan.oracle.trace.iter().for_each(|(at, _, line)| story.write_line(*at, line));
     }
     (driver.lan.result(), driver.lan.coverage())
 }
@@ -130,9 +131,9 @@ struct Driver {
     scenario: Scenario,
     /// The number in the names of new keys.
     key_suffix: usize,
-    lan: Lan,
+    lan: CheckedLan,
     rng: fastrand::Rng,
-    nodes: usize,
+    node_count: usize,
     switches_mode: bool,
     /// Whether a laptop that is away may retire the servers. With `--consistency strong`, the laptops can then start a
     /// second strong cluster, which never merges with the first.
@@ -150,43 +151,45 @@ struct Driver {
 impl Driver {
     fn run(&mut self) {
         self.send_requests(0, 15);
-        let first_switch = self.rng.usize(..STEPS / 2);
-        for step in 0..STEPS {
-            if self.switches_mode && step == first_switch {
+        let first_switch_turn = self.rng.usize(..TURN_COUNT / 2);
+        for turn in 0..TURN_COUNT {
+            if self.switches_mode && turn == first_switch_turn {
                 self.leave_together();
                 self.toggle_mode();
             }
-            self.key_suffix = step / STEPS_PER_KEY_SUFFIX;
-            self.step();
+            self.key_suffix = turn / TURNS_PER_KEY_SUFFIX;
+            self.take_turn();
             if self.lan.is_split {
                 return;
             }
         }
-        self.come_back(&Vec::from_iter(SERVERS..self.nodes));
+        self.come_back(&Vec::from_iter(SERVERS..self.node_count));
         self.lan.rejoin_and_check();
         // The merged data must survive tombstone collection and a restart.
         self.lan.advance(LONG_WAIT / 2);
-        (0..self.nodes).for_each(|node| self.lan.restart(node));
+        (0..self.node_count).for_each(|node| self.lan.restart(node));
         self.lan.rejoin_and_check();
     }
 
     /// Performs one random action. The more numbers an arm of the `match` has, the more likely its action is.
-    fn step(&mut self) {
-        let (node, laptop) = (self.rng.usize(..self.nodes), self.rng.usize(SERVERS..self.nodes));
-        let place = self.lan.places[laptop];
+    fn take_turn(&mut self) {
+        let (node, laptop) =
+            (self.rng.usize(..self.node_count), self.rng.usize(SERVERS..self.node_count));
+        let location = self.lan.locations[laptop];
         match self.rng.u8(..40) {
             0..10 => self.send_requests(node, 6),
             10..17 => self.send_requests(laptop, 6),
             17..20 => self.lan.move_to(&[laptop], self.rng.u8(HOME..HOME + 2)),
             20 => self.leave_together(),
-            21..25 if place != OFFICE => {
-                let together = (SERVERS..self.nodes).filter(|it| self.lan.places[*it] == place);
-                let laptops = if self.rng.bool() { together.collect() } else { vec![laptop] };
+            21..25 if location != OFFICE => {
+                let laptops_there =
+                    (SERVERS..self.node_count).filter(|it| self.lan.locations[*it] == location);
+                let laptops = if self.rng.bool() { laptops_there.collect() } else { vec![laptop] };
                 self.come_back(&laptops);
                 // The returning laptop is now merging its data with the office's. Sometimes interrupt that: the laptop
                 // leaves again, or a node restarts.
                 match self.rng.u8(..6) {
-                    0 | 1 => self.lan.move_to(&[laptop], place),
+                    0 | 1 => self.lan.move_to(&[laptop], location),
                     2 => self.lan.restart(laptop),
                     3 => self.lan.restart(node),
                     _ => {}
@@ -196,7 +199,7 @@ impl Driver {
             27..31 => self.lan.advance(SECOND * self.rng.u32(..4)),
             31..34 => self.lan.advance(if self.rng.u8(..8) == 0 { PURGE_WAIT } else { LONG_WAIT }),
             34..37 if self.switches_mode => self.toggle_mode(),
-            37 if self.may_split && place != OFFICE => {
+            37 if self.may_split && location != OFFICE => {
                 self.lan.advance(2 * SECOND);
                 self.lan.retire_others(laptop);
             }
@@ -204,7 +207,7 @@ impl Driver {
             // number follows the laptops'. It can be started only once.
             38 if self.may_restore
                 && !self.switches_mode
-                && self.lan.world.host(self.nodes).is_none() =>
+                && self.lan.world.host(self.node_count).is_none() =>
             {
                 match self.backup.take() {
                     None => self.backup = Some(self.lan.back_up(node)),
@@ -218,18 +221,22 @@ impl Driver {
 
     /// Switches to the other mode while requests are in flight at every node.
     fn toggle_mode(&mut self) {
-        for node in 0..self.nodes {
-            self.send(node, Duration::ZERO);
+        for node in 0..self.node_count {
+            self.send_request(node, Duration::ZERO);
         }
-        self.lan.switch(if self.lan.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong });
+        self.lan.switch_mode(if self.lan.mode == Mode::Strong {
+            Mode::Eventual
+        } else {
+            Mode::Strong
+        });
     }
 
     /// Moves all laptops to one location outside the office, and writes at each. Each laptop then also has the others'
     /// offline writes.
     fn leave_together(&mut self) {
-        self.lan.move_to(&Vec::from_iter(SERVERS..self.nodes), HOME);
+        self.lan.move_to(&Vec::from_iter(SERVERS..self.node_count), HOME);
         self.lan.advance(2 * SECOND);
-        (SERVERS..self.nodes).for_each(|laptop| self.send_requests(laptop, 8));
+        (SERVERS..self.node_count).for_each(|laptop| self.send_requests(laptop, 8));
     }
 
     /// Moves laptops to the office, and sends requests to them and to other nodes while they merge their data. Returns
@@ -239,8 +246,8 @@ impl Driver {
         self.lan.await_link(laptops[0]);
         let pause_max_ms = [4, 30, 200][self.rng.usize(..3)];
         for _ in 0..self.rng.usize(..20) {
-            let node = if self.rng.bool() { laptops[0] } else { self.rng.usize(..self.nodes) };
-            self.send(node, Duration::ZERO);
+            let node = if self.rng.bool() { laptops[0] } else { self.rng.usize(..self.node_count) };
+            self.send_request(node, Duration::ZERO);
             self.lan.advance(Duration::from_millis(self.rng.u64(..pause_max_ms)));
         }
     }
@@ -253,7 +260,7 @@ impl Driver {
             self.lan.rejoin_and_check();
         }
         match self.copied_laptop.take() {
-            _ if self.lan.orphans() > 0 => {}
+            _ if self.lan.orphan_count() > 0 => {}
             None => {
                 self.lan.act(Act::Copy(laptop));
                 self.copied_laptop = Some(laptop);
@@ -261,7 +268,7 @@ impl Driver {
             Some(laptop) => {
                 // The other nodes keep no backlog for the old copy. They may have dropped tombstones that it lacks, so
                 // tell the oracle to allow that.
-                self.lan.oracle.may_forget = true;
+                self.lan.oracle.may_forget_needed_state = true;
                 // Shut down, replace the disk by the copy, and start.
                 [Act::End, Act::BringBack, Act::Restart]
                     .into_iter()
@@ -270,12 +277,12 @@ impl Driver {
         }
     }
 
-    fn send_requests(&mut self, node: usize, requests: usize) {
-        (0..requests).for_each(|_| self.send(node, SECOND / 20));
+    fn send_requests(&mut self, node: usize, count: usize) {
+        (0..count).for_each(|_| self.send_request(node, SECOND / 20));
     }
 
     /// Sends a command or a transaction, and waits up to `timeout` for the reply.
-    fn send(&mut self, node: usize, timeout: Duration) {
+    fn send_request(&mut self, node: usize, timeout: Duration) {
         match self.scenario {
             Scenario::Merges => self.send_modelled(node, timeout),
             Scenario::Losses => self.send_any(node, timeout),
@@ -327,8 +334,8 @@ impl Driver {
             let set = format!("SET {key} {}000", self.value_counter);
             lines.push(match self.rng.u8(..16) {
                 0 if family.is_replaceable => format!("{set} NX"),
-                1 if family.expires => format!("{set} EX {}", self.rng.u8(8..40)),
-                2 if family.expires => format!("{set} NX EX {}", self.rng.u8(8..40)),
+                1 if family.gets_ttls => format!("{set} EX {}", self.rng.u8(8..40)),
+                2 if family.gets_ttls => format!("{set} NX EX {}", self.rng.u8(8..40)),
                 3 if family.is_replaceable && key != other => format!("RENAME {key} {other}"),
                 _ => modelled_command,
             });
@@ -370,22 +377,22 @@ impl Driver {
             (family.types[rng.usize(..family.types.len())], ["L", "R"][rng.usize(..2)]);
         match (rng.u8(..20), key_type) {
             (0..3, _) => key_type.read_command(key),
-            (3, _) if family.expires => format!("PEXPIRETIME {key}"),
-            (4..8, _) if family.expires => {
+            (3, _) if family.gets_ttls => format!("PEXPIRETIME {key}"),
+            (4..8, _) if family.gets_ttls => {
                 format!("PEXPIREAT {key} {}", lan.wall().0 + rng.u64(8_000..40_000))
             }
-            (8, _) if family.expires => format!("PERSIST {key}"),
+            (8, _) if family.gets_ttls => format!("PERSIST {key}"),
             (9, _) if family.is_replaceable => format!("DEL {key}"),
             (10..13, Type::String) if family.is_replaceable => format!("SET {key} {value}000"),
             (13, Type::String) if family.is_replaceable => format!("SET {key} v{value}"),
             (10..15, Type::Hash) => format!("HDEL {key} f{item_number}"),
             (10..15, Type::Set) => format!("SREM {key} m{item_number}"),
-            (10..15, Type::Sorted) => format!("ZREM {key} m{item_number}"),
+            (10..15, Type::SortedSet) => format!("ZREM {key} m{item_number}"),
             (10..17, Type::List) if may_pop => format!("{side}POP {key}"),
             (_, Type::String) => format!("INCRBY {key} {}", rng.u8(1..10)),
             (_, Type::Hash) => format!("HSET {key} f{item_number} v{value}"),
             (_, Type::Set) => format!("SADD {key} m{item_number}"),
-            (_, Type::Sorted) => format!("ZADD {key} {} m{item_number}", rng.u8(..3)),
+            (_, Type::SortedSet) => format!("ZADD {key} {} m{item_number}", rng.u8(..3)),
             (_, Type::List) => format!("{side}PUSH {key} v{value}"),
         }
     }
@@ -399,19 +406,19 @@ struct KeyFamily {
     /// Whether the keys get `DEL`, `RENAME` and `SET` without a TTL.
     is_replaceable: bool,
     /// Whether the keys get TTLs.
-    expires: bool,
+    gets_ttls: bool,
 }
 
 const FAMILIES: [KeyFamily; 11] = [
-    KeyFamily { name: "string", types: &[Type::String], is_replaceable: true, expires: false },
-    KeyFamily { name: "counter", types: &[Type::String], is_replaceable: false, expires: false },
-    KeyFamily { name: "hash", types: &[Type::Hash], is_replaceable: true, expires: false },
-    KeyFamily { name: "set", types: &[Type::Set], is_replaceable: true, expires: false },
-    KeyFamily { name: "list", types: &[Type::List], is_replaceable: true, expires: false },
-    KeyFamily { name: "sorted", types: &[Type::Sorted], is_replaceable: true, expires: false },
-    KeyFamily { name: "mixed", types: &Type::ALL, is_replaceable: true, expires: false },
-    KeyFamily { name: "limit", types: &[Type::String], is_replaceable: true, expires: true },
-    KeyFamily { name: "session", types: &[Type::Hash], is_replaceable: true, expires: true },
-    KeyFamily { name: "queue", types: &[Type::List], is_replaceable: false, expires: true },
-    KeyFamily { name: "any", types: &Type::ALL, is_replaceable: true, expires: true },
+    KeyFamily { name: "string", types: &[Type::String], is_replaceable: true, gets_ttls: false },
+    KeyFamily { name: "counter", types: &[Type::String], is_replaceable: false, gets_ttls: false },
+    KeyFamily { name: "hash", types: &[Type::Hash], is_replaceable: true, gets_ttls: false },
+    KeyFamily { name: "set", types: &[Type::Set], is_replaceable: true, gets_ttls: false },
+    KeyFamily { name: "list", types: &[Type::List], is_replaceable: true, gets_ttls: false },
+    KeyFamily { name: "sorted", types: &[Type::SortedSet], is_replaceable: true, gets_ttls: false },
+    KeyFamily { name: "mixed", types: &Type::ALL, is_replaceable: true, gets_ttls: false },
+    KeyFamily { name: "limit", types: &[Type::String], is_replaceable: true, gets_ttls: true },
+    KeyFamily { name: "session", types: &[Type::Hash], is_replaceable: true, gets_ttls: true },
+    KeyFamily { name: "queue", types: &[Type::List], is_replaceable: false, gets_ttls: true },
+    KeyFamily { name: "any", types: &Type::ALL, is_replaceable: true, gets_ttls: true },
 ];

@@ -1,12 +1,12 @@
 //! Tests that a conflict is recorded exactly when a write is no longer visible to a read of the whole key.
 //!
-//! A `Lan` is a simulated cluster of servers, which stay in the *office*, and two *laptops*. In most tests one laptop
+//! A `CheckedLan` is a simulated cluster of servers, which stay in the *office*, and two *laptops*. In most tests one laptop
 //! leaves, which partitions the cluster. Both sides write the same key, and the laptop returns.
 
 use std::collections::BTreeMap;
 
 use super::command::{Contents, Type};
-use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, SECOND, SERVERS};
+use super::lan::{CheckedLan, Conditions, HOME, LONG_WAIT, OFFICE, SECOND, SERVERS};
 use super::oracle::{read_contents, serving_replicas};
 use super::scripted_tests::LAPTOP;
 use crate::protocol::change::Told;
@@ -37,15 +37,15 @@ const WRITES: [&str; 13] = [
     "ZADD # m",
 ];
 
-fn lan(layout: Option<Layout>, seed: u64) -> Lan {
-    Lan::new(Conditions { layout, seed, has_short_timers: true, ..Conditions::default() })
+fn lan(layout: Option<Layout>, seed: u64) -> CheckedLan {
+    CheckedLan::new(Conditions { layout, seed, has_short_timers: true, ..Conditions::default() })
 }
 
 fn layouts() -> [Option<Layout>; 2] {
     [None, Layout::new(2, NODES).ok()]
 }
 
-impl Lan {
+impl CheckedLan {
     /// Sends commands to `node`, inserting `key` as the first argument of each. The LAN's reference model does not see
     /// them.
     pub(super) fn write(&mut self, node: usize, key: &str, commands: &[&str]) {
@@ -102,7 +102,7 @@ fn shows(read: &Contents, command: &str) -> bool {
         }
         ["SADD", member] => has(Type::Set, member),
         ["RPUSH", element] => has(Type::List, element),
-        ["ZADD", score, member] => has(Type::Sorted, &format!("{member}={score}")),
+        ["ZADD", score, member] => has(Type::SortedSet, &format!("{member}={score}")),
         _ => unreachable!("{command}"),
     }
 }
@@ -217,7 +217,7 @@ fn one_writer_at_a_time(seed: u64) -> (u64, BTreeMap<String, Vec<String>>) {
         let (node, laptop) = (rng.usize(..NODES), rng.usize(SERVERS..NODES));
         let draw = rng.u8(..100);
         match draw {
-            0..84 if lan.places[node] == OFFICE => {
+            0..84 if lan.locations[node] == OFFICE => {
                 let command =
                     WRITES[rng.usize(..WRITES.len())].replace('#', &(1 + step % 7).to_string());
                 let command = if rng.u8(..5) == 0 { "DEL" } else { &command };

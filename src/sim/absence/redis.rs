@@ -28,7 +28,7 @@ pub(super) struct Value {
     expiry: Option<u64>,
     /// The items that the key had when it expired, in the text form that a read shows. They must not reappear. For a
     /// string, whatever its value was, the text is empty.
-    expired: BTreeSet<(Type, String)>,
+    expired_items: BTreeSet<(Type, String)>,
 }
 
 /// A command that a client has sent.
@@ -39,7 +39,7 @@ pub(super) struct SentCommand {
     database: Database,
     arguments: Vec<String>,
     /// When the command was sent.
-    wall: WallTime,
+    sent_at: WallTime,
 }
 
 /// The possible values of each key.
@@ -47,8 +47,8 @@ pub(super) struct SentCommand {
 pub(super) struct Redis(pub(super) BTreeMap<String, BTreeSet<Value>>);
 
 impl SentCommand {
-    /// Parses a command that was sent at `wall`.
-    pub(super) fn new(database: Database, line: &str, wall: WallTime) -> Self {
+    /// Parses a command that was sent at `sent_at`.
+    pub(super) fn new(database: Database, line: &str, sent_at: WallTime) -> Self {
         let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
         let key_count = match &*arguments[0] {
             "FLUSHALL" | "FLUSHDB" => 0,
@@ -57,7 +57,7 @@ impl SentCommand {
         };
         let keys =
             arguments[1..=key_count].iter().map(|name| stored_name(database, name)).collect();
-        Self { keys, database, arguments, wall }
+        Self { keys, database, arguments, sent_at }
     }
 
     /// Whether the command names `key`, or flushes the key's database.
@@ -70,18 +70,18 @@ impl SentCommand {
     }
 
     /// Whether the command deletes a key or its TTL: `DEL` or `PERSIST`.
-    pub(super) fn deletes(&self) -> bool {
+    pub(super) fn is_del_or_persist(&self) -> bool {
         matches!(&*self.arguments[0], "DEL" | "PERSIST")
     }
 
-    /// Returns the range of expiry times that the command may have set, if its reply came at `wall`. A relative TTL
+    /// Returns the range of expiry times that the command may have set, if its reply came at `replied_at`. A relative TTL
     /// starts at some time between the request and the reply.
-    pub(super) fn expiries(&self, wall: WallTime) -> Option<RangeInclusive<u64>> {
-        Some(self.expiry(self.wall)?..=self.expiry(wall)?)
+    pub(super) fn expiry_range(&self, replied_at: WallTime) -> Option<RangeInclusive<u64>> {
+        Some(self.expiry_if_run_at(self.sent_at)?..=self.expiry_if_run_at(replied_at)?)
     }
 
     /// Returns the expiry time that the command sets if it runs at `wall`.
-    fn expiry(&self, wall: WallTime) -> Option<u64> {
+    fn expiry_if_run_at(&self, wall: WallTime) -> Option<u64> {
         match self.arguments()[..] {
             ["PEXPIREAT", _, deadline] => deadline.parse().ok(),
             ["SET", .., "EX", seconds] => Some(wall.0 + 1_000 * seconds.parse::<u64>().ok()?),
@@ -96,7 +96,7 @@ impl SentCommand {
 
 /// Returns the name under which replicas store the key `name` of `database`.
 pub(super) fn stored_name(database: Database, name: &str) -> String {
-    String::from_utf8_lossy(&database.stored(name.as_bytes())).into_owned()
+    String::from_utf8_lossy(&database.stored_key(name.as_bytes())).into_owned()
 }
 
 impl Redis {
@@ -109,12 +109,12 @@ impl Redis {
         // Applies `change` to each possible value of `key`, and returns the previous values.
         let mut update = |key: &str, change: &dyn Fn(Value) -> Vec<Value>, is_certain: bool| {
             let values = self.0.entry(key.to_owned()).or_insert_with(|| [Value::default()].into());
-            let before: Vec<_> = values.iter().map(|it| it.as_of(command.wall)).collect();
+            let before: Vec<_> = values.iter().map(|it| it.as_of(command.sent_at)).collect();
             *values = before.iter().cloned().flat_map(change).collect();
             values.extend(before.iter().filter(|_| !is_certain).cloned());
             before
         };
-        let delete = |value: Value| vec![value.deleted()];
+        let delete = |value: Value| vec![value.after_delete()];
         match &command.keys[..] {
             [key] => _ = update(key, &|value| value.apply(command, &reply_text(reply)), is_certain),
             // `RENAME`.
@@ -126,7 +126,7 @@ impl Redis {
             _ => {
                 for (_, values) in self.0.iter_mut().filter(|(key, _)| command.touches(key)) {
                     values.extend(Vec::from_iter(
-                        values.iter().map(|it| it.as_of(command.wall).deleted()),
+                        values.iter().map(|it| it.as_of(command.sent_at).after_delete()),
                     ));
                 }
             }
@@ -152,10 +152,10 @@ impl Value {
         let (value, key_type) = (self.as_of(wall), shown.key_type?);
         // An expired string cannot be recognized by its value: if a counter of 100 expires and is then incremented by
         // 5, its return shows as 105. So once a string has expired, any value other than the model's counts as expired.
-        let name =
+        let expired_text =
             |item: &str| if key_type == Type::String { String::new() } else { item.to_owned() };
         let has_expired = |item: &&str| {
-            value.expired.contains(&(key_type, name(item)))
+            value.expired_items.contains(&(key_type, expired_text(item)))
                 && value.item_texts().all(|it| it != *item)
         };
         shown.value.split(' ').find(has_expired).map(str::to_owned)
@@ -175,29 +175,33 @@ impl Value {
         if self.expiry.is_none_or(|deadline| deadline > wall.0) {
             return self.clone();
         }
-        let mut value = self.clone().deleted();
+        let mut value = self.clone().after_delete();
         match self.key_type {
-            Some(Type::String) => _ = value.expired.insert((Type::String, String::new())),
-            Some(key_type) => value.expired.extend(self.item_texts().map(|item| (key_type, item))),
+            Some(Type::String) => _ = value.expired_items.insert((Type::String, String::new())),
+            Some(key_type) => {
+                value.expired_items.extend(self.item_texts().map(|item| (key_type, item)))
+            }
             None => {}
         }
         value
     }
 
     /// Returns the value after a `DEL`. It still remembers its expired items.
-    fn deleted(self) -> Self {
-        Self { expired: self.expired, ..Self::default() }
+    fn after_delete(self) -> Self {
+        Self { expired_items: self.expired_items, ..Self::default() }
     }
 
     /// Returns the possible values after a command on this key that got `reply`.
     fn apply(self, command: &SentCommand, reply: &str) -> Vec<Self> {
-        let expiry = command.expiry(command.wall);
+        let expiry = command.expiry_if_run_at(command.sent_at);
         let value = match command.arguments()[..] {
             ["DEL" | "HDEL" | "SREM" | "ZREM" | "PEXPIREAT" | "PERSIST", ..] if reply == "0" => {
                 self
             }
-            ["SET", _, new, ..] => Self { expiry, ..self.deleted().put(Type::String, "", new) },
-            ["DEL", _] => self.deleted(),
+            ["SET", _, new, ..] => {
+                Self { expiry, ..self.after_delete().put(Type::String, "", new) }
+            }
+            ["DEL", _] => self.after_delete(),
             ["PEXPIREAT" | "PERSIST", ..] => Self { expiry, ..self },
             ["INCRBY", _, by] => {
                 match (self.items.get("").map_or(Ok(0), |it| it.parse::<i64>()), by.parse::<i64>())
@@ -207,11 +211,11 @@ impl Value {
                 }
             }
             ["HSET", _, name, new] => self.put(Type::Hash, name, new),
-            ["ZADD", _, score, name] => self.put(Type::Sorted, name, score),
+            ["ZADD", _, score, name] => self.put(Type::SortedSet, name, score),
             ["SADD", _, name] => self.put(Type::Set, name, ""),
             ["LPUSH" | "RPUSH", _, element] => self.put(Type::List, element, ""),
             ["HDEL", _, name] => return self.remove(Type::Hash, name),
-            ["ZREM", _, name] => return self.remove(Type::Sorted, name),
+            ["ZREM", _, name] => return self.remove(Type::SortedSet, name),
             ["SREM", _, name] => return self.remove(Type::Set, name),
             ["LPOP" | "RPOP", _] => return self.remove(Type::List, reply),
             ["GET" | "HGETALL" | "SMEMBERS" | "LRANGE" | "ZRANGE" | "TYPE" | "PEXPIRETIME", ..] => {
@@ -227,7 +231,7 @@ impl Value {
         if *self.key_type.get_or_insert(key_type) == key_type {
             self.items.insert(name.to_owned(), value.to_owned());
             if key_type != Type::String {
-                self.expired.remove(&(key_type, format_item(name, value)));
+                self.expired_items.remove(&(key_type, format_item(name, value)));
             }
         }
         self
@@ -240,7 +244,7 @@ impl Value {
             self.items.remove(name);
         }
         if self.items.is_empty() {
-            vec![Self { key_type: None, ..self.clone() }, self.deleted()]
+            vec![Self { key_type: None, ..self.clone() }, self.after_delete()]
         } else {
             vec![self]
         }

@@ -2,17 +2,17 @@
 //! *office*. The others are *laptops*, which also move to other places, such as `HOME`. Only nodes at the same place
 //! reach each other.
 //!
-//! `Lan::rejoin_and_check` brings all nodes to the office, waits until they converge, and compares every replica with a
+//! `CheckedLan::rejoin_and_check` brings all nodes to the office, waits until they converge, and compares every replica with a
 //! model of the merge rules. Each test also asserts its expected values.
 //!
 //! `LONG_WAIT` (25 s) is long enough to retire a laptop, and `PURGE_WAIT` (100 s) for an expired key to become
-//! purgeable. `Conditions::backlog` is `None` for the default, or `Some(0)`. With a backlog of 0 the servers keep
+//! purgeable. `Conditions::backlog_size` is `None` for the default, or `Some(0)`. With a backlog of 0 the servers keep
 //! neither tombstones nor expired keys for a retired laptop, so its return needs a join. Expiry times are in
 //! milliseconds since the start of the run.
 
 use std::time::Duration;
 
-use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, PURGE_WAIT, SECOND};
+use super::lan::{CheckedLan, Conditions, HOME, LONG_WAIT, OFFICE, PURGE_WAIT, SECOND};
 use super::oracle::{read_contents, serving_replicas};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
@@ -31,7 +31,11 @@ fn short_timers() -> Conditions {
 /// Returns conditions with the default backlog and with none, each with both clocks.
 fn unpartitioned_conditions() -> impl Iterator<Item = Conditions> {
     [None, Some(0)].into_iter().flat_map(|backlog| {
-        [Clock::Lamport, Clock::Hybrid].map(|clock| Conditions { backlog, clock, ..short_timers() })
+        [Clock::Lamport, Clock::Hybrid].map(|clock| Conditions {
+            backlog_size: backlog,
+            clock,
+            ..short_timers()
+        })
     })
 }
 
@@ -42,7 +46,7 @@ pub(super) fn all_conditions() -> impl Iterator<Item = Conditions> {
     unpartitioned_conditions().flat_map(move |it| [it, Conditions { layout, ..it }])
 }
 
-impl Lan {
+impl CheckedLan {
     /// Panics if a check has failed earlier, or if `condition` is false. The message includes the trace of `key`.
     #[track_caller]
     fn ensure(&mut self, condition: bool, key: Option<&str>, what: &str) {
@@ -83,10 +87,10 @@ impl Lan {
 
     /// Sums a metric over all replicas.
     pub(super) fn sum_over_replicas(&self, metric: impl Fn(&Shard) -> u64) -> u64 {
-        self.world.replicas().map(|(.., shard)| metric(shard)).sum()
+        self.world.data_replicas().map(|(.., shard)| metric(shard)).sum()
     }
 
-    /// Waits until the cluster has converged, moves `laptops` home, and waits until the links have timed out.
+    /// Waits until the cluster has converged, moves `laptop_count` home, and waits until the links have timed out.
     pub(super) fn leave(&mut self, laptops: &[usize]) {
         self.rejoin_and_check();
         self.move_to(laptops, HOME);
@@ -108,12 +112,12 @@ impl Lan {
             let shown = self.value_and_expiry(key);
             self.ensure(shown == *value, Some(key), &format!("shows {shown:?}, not {value:?}"));
         }
-        self.ensure(self.orphans() == 0, None, "there are orphans");
+        self.ensure(self.orphan_count() == 0, None, "there are orphans");
     }
 
     #[track_caller]
     pub(super) fn switch_to(&mut self, to: Mode) {
-        let has_switched = self.switch(to);
+        let has_switched = self.switch_mode(to);
         self.ensure(has_switched, None, "no switch");
     }
 }
@@ -125,7 +129,7 @@ impl Lan {
 #[ignore = "needs the optimised build of tests/run"]
 fn an_interrupted_return_leaves_the_store_complete() {
     for conditions in unpartitioned_conditions() {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         (0..40).for_each(|key| lan.run_all(0, &[&format!("SET k{key} 1")]));
         lan.leave(&[LAPTOP]);
         lan.run_all(0, &["DEL k0"]);
@@ -148,7 +152,7 @@ fn an_interrupted_return_leaves_the_store_complete() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_second_laptop_does_not_resurrect_deleted_offline_writes() {
     for conditions in all_conditions() {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.leave(&[LAPTOP, OTHER_LAPTOP]);
         lan.advance_until_fold();
         (0..12).for_each(|key| lan.run_all(LAPTOP + key % 2, &[&format!("SET k{key} 1")]));
@@ -168,7 +172,7 @@ fn a_second_laptop_does_not_resurrect_deleted_offline_writes() {
 #[ignore = "needs the optimised build of tests/run"]
 fn an_offline_write_keeps_its_stamp() {
     for conditions in all_conditions() {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.run_all(0, &["SET deleted 0", "SET edited 0"]);
         lan.leave(&[LAPTOP]);
         lan.run_all(LAPTOP, &["SET deleted day1", "SET edited day1"]);
@@ -179,7 +183,7 @@ fn an_offline_write_keeps_its_stamp() {
         lan.rejoin_and_check();
         // With a backlog of 0 the servers have collected the delete's tombstone, so nothing is left to beat the
         // laptop's write.
-        let deleted = if conditions.backlog.is_none() { "nil" } else { "day1" };
+        let deleted = if conditions.backlog_size.is_none() { "nil" } else { "day1" };
         lan.assert_values(&[("deleted", deleted), ("edited", "day2")]);
         assert!(lan.sum_over_replicas(|it| it.counters().conflicts) > 0);
         assert_eq!(lan.sum_over_replicas(|it| it.counters().damage), 0);
@@ -192,7 +196,7 @@ fn an_offline_write_keeps_its_stamp() {
 #[ignore = "needs the optimised build of tests/run"]
 fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
     for conditions in all_conditions() {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.run_all(1, &["INCRBY n 60", "HSET hash a 1", "SET kept 1"]);
         lan.run_all(2, &["INCRBY n 40"]);
         lan.rejoin_and_check();
@@ -206,7 +210,8 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
         // With the default backlog, the laptop's writes merge with the old cells: `hash` still has its TTL and is gone,
         // while `kept` has lost its TTL and stays. With a backlog of 0 the servers have purged both keys, which counts
         // as deleting their old cells. Only the laptop's new field of `hash` is left.
-        let (hash, kept) = if conditions.backlog.is_none() { ("nil", "1") } else { ("b=2", "nil") };
+        let (hash, kept) =
+            if conditions.backlog_size.is_none() { ("nil", "1") } else { ("b=2", "nil") };
         lan.assert_values(&[("n", "5"), ("hash", hash), ("kept", kept)]);
     }
 }
@@ -217,7 +222,7 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
 #[ignore = "needs the optimised build of tests/run"]
 fn an_increment_never_brings_back_a_deleted_count() {
     for (conditions, restarts) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.run_all(LAPTOP, &["INCRBY n 100"]);
         lan.leave(&[LAPTOP]);
         lan.run_all(0, &["DEL n"]);
@@ -234,7 +239,7 @@ fn an_increment_never_brings_back_a_deleted_count() {
         );
         // With a backlog of 0, the laptop must tell from the stamps that it created `new` offline. Hybrid stamps do not
         // always show that, and the count then becomes an orphan. Skip that case.
-        if conditions.clock == Clock::Lamport || conditions.backlog.is_none() {
+        if conditions.clock == Clock::Lamport || conditions.backlog_size.is_none() {
             assert_eq!(lan.value_and_expiry("new"), "2", "{conditions:?}");
         }
     }
@@ -246,7 +251,7 @@ fn an_increment_never_brings_back_a_deleted_count() {
 #[ignore = "needs the optimised build of tests/run"]
 fn strong_mode_removes_a_set_member_that_a_laptop_added() {
     for conditions in all_conditions() {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.leave(&[LAPTOP]);
         lan.run_all(LAPTOP, &["SADD set a", "SADD set b"]);
         lan.run_all(0, &["SET gone 1", "DEL gone"]);
@@ -262,7 +267,7 @@ fn strong_mode_removes_a_set_member_that_a_laptop_added() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn offline_increments_of_twelve_laptops_add_up() {
-    let mut lan = Lan::new(Conditions { laptops: 12, ..short_timers() });
+    let mut lan = CheckedLan::new(Conditions { laptop_count: 12, ..short_timers() });
     (0..15).for_each(|node| lan.run_all(node, &["INCRBY n 1"]));
     lan.rejoin_and_check();
     for laptop in LAPTOP..15 {
@@ -281,7 +286,7 @@ fn offline_increments_of_twelve_laptops_add_up() {
 #[ignore = "needs the optimised build of tests/run"]
 fn deletes_persist_when_both_sides_retire_each_other() {
     for (conditions, deleter) in unpartitioned_conditions().flat_map(|it| [(it, 0), (it, LAPTOP)]) {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         (0..20).for_each(|key| lan.run_all(0, &[&format!("SET k{key} 1")]));
         lan.switch_to(Mode::Strong);
         lan.switch_to(Mode::Eventual);
@@ -302,7 +307,7 @@ fn deletes_persist_when_both_sides_retire_each_other() {
 #[ignore = "needs the optimised build of tests/run"]
 fn writes_that_missed_a_switch_are_merged_automatically() {
     for (conditions, stays_strong) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.run_all(
             LAPTOP,
             &["INCRBY n 100", "SET plain 10", "SET old 1", "SET both 0", "HSET hash a 1"],
@@ -356,7 +361,7 @@ fn writes_that_missed_a_switch_are_merged_automatically() {
 fn deletes_that_missed_a_switch_remove_keys_of_every_type() {
     let keys = ["hash", "set", "list", "sorted", "count"];
     for conditions in all_conditions() {
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.run_all(
             0,
             &["HSET hash a 1", "SADD set a", "RPUSH list a", "ZADD sorted 1 a", "INCRBY count 1"],
@@ -373,7 +378,7 @@ fn deletes_that_missed_a_switch_remove_keys_of_every_type() {
 /// deleted key, or count the first increment twice.
 #[test]
 fn a_backup_seeds_a_member_after_a_fold() {
-    let mut lan = Lan::new(short_timers());
+    let mut lan = CheckedLan::new(short_timers());
     lan.run_all(1, &["INCRBY n 1", "SET gone 1"]);
     lan.rejoin_and_check();
     let backup = lan.back_up(0);
@@ -391,7 +396,7 @@ fn a_backup_seeds_a_member_after_a_fold() {
 /// counter. A later fold merges the counts into one cell, which must stay hidden too.
 #[test]
 fn a_fold_does_not_uncover_a_hidden_counter() {
-    let mut lan = Lan::new(short_timers());
+    let mut lan = CheckedLan::new(short_timers());
     lan.leave(&[LAPTOP]);
     (0..2).for_each(|server| lan.run_all(server, &["INCRBY k 1"]));
     (0..50).for_each(|_| lan.run_all(LAPTOP, &["HSET k a 1"]));
@@ -408,7 +413,7 @@ fn a_fold_does_not_uncover_a_hidden_counter() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_that_returns_often_catches_up_each_time() {
-    let mut lan = Lan::new(Conditions { backlog: Some(0), ..short_timers() });
+    let mut lan = CheckedLan::new(Conditions { backlog_size: Some(0), ..short_timers() });
     for day in 0..12 {
         lan.move_to(&[LAPTOP], HOME);
         lan.run_all(0, &["SET gone 1", "DEL gone", &format!("SET day {day}")]);

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, PURGE_WAIT, SECOND};
+use super::lan::{CheckedLan, Conditions, HOME, LONG_WAIT, OFFICE, PURGE_WAIT, SECOND};
 use super::scripted_tests::{LAPTOP, OTHER_LAPTOP};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
@@ -62,7 +62,7 @@ in_both_layouts!(
 fn a_laptop_retires_the_servers_and_both_sides_switch() {
     for layout in [None, Layout::new(2, 5).ok()] {
         let conditions = Conditions { layout, switches_by_flag: true, ..Conditions::default() };
-        let mut lan = Lan::new(conditions);
+        let mut lan = CheckedLan::new(conditions);
         lan.leave(&[LAPTOP]);
         lan.switch_to(Mode::Strong);
         lan.retire_others(LAPTOP);
@@ -81,11 +81,11 @@ fn a_laptop_retires_the_servers_and_both_sides_switch() {
     }
 }
 
-fn cluster(layout: Option<Layout>) -> Lan {
-    Lan::new(Conditions { layout, chunk_bytes: 300, ..Conditions::default() })
+fn cluster(layout: Option<Layout>) -> CheckedLan {
+    CheckedLan::new(Conditions { layout, chunk_bytes: 300, ..Conditions::default() })
 }
 
-impl Lan {
+impl CheckedLan {
     /// Runs `before_leaving` at a laptop, `offline` there after both laptops have left, and `strong` at a server in
     /// strong mode.
     pub(super) fn diverge(&mut self, before_leaving: &[&str], offline: &[&str], strong: &[&str]) {
@@ -114,7 +114,7 @@ impl Lan {
 }
 
 /// A server pops jobs while first one laptop and then the other returns with the same pushes.
-fn offline_pushes_held_by_both_laptops_are_delivered_once(cluster: &dyn Fn() -> Lan) {
+fn offline_pushes_held_by_both_laptops_are_delivered_once(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     let jobs = lan.return_with_jobs();
     let mut delivered = lan.pop_jobs(JOBS / 2);
@@ -127,7 +127,7 @@ fn offline_pushes_held_by_both_laptops_are_delivered_once(cluster: &dyn Fn() -> 
 }
 
 /// The laptop leaves again and crashes, at several points of its return. It brings the rest of its pushes later.
-fn an_interrupted_return_delivers_each_push_once(cluster: &dyn Fn() -> Lan) {
+fn an_interrupted_return_delivers_each_push_once(cluster: &dyn Fn() -> CheckedLan) {
     for pause_ms in [5, 15, 30, 60, 120, 400] {
         let mut lan = cluster();
         let jobs = lan.return_with_jobs();
@@ -142,7 +142,7 @@ fn an_interrupted_return_delivers_each_push_once(cluster: &dyn Fn() -> Lan) {
     }
 }
 
-fn a_client_reads_its_own_writes_while_its_node_rejoins(cluster: &dyn Fn() -> Lan) {
+fn a_client_reads_its_own_writes_while_its_node_rejoins(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     lan.diverge(&["SET old 1"], &["INCRBY n 54", "DEL old", "SET k0 1", "RPUSH list 0"], &[]);
     lan.move_to(&[LAPTOP], OFFICE);
@@ -160,7 +160,7 @@ fn a_client_reads_its_own_writes_while_its_node_rejoins(cluster: &dyn Fn() -> La
 
 /// The laptop adds to a list, a hash and a set. The servers either never had these keys or empty them, and then add
 /// items of their own. Both sides' items must survive.
-fn both_sides_add_to_a_new_or_emptied_key(cluster: &dyn Fn() -> Lan) {
+fn both_sides_add_to_a_new_or_emptied_key(cluster: &dyn Fn() -> CheckedLan) {
     let fill = ["RPUSH {t}list old", "HSET {t}hash old 0", "SADD {t}set old"];
     for before_leaving in [&[][..], &fill] {
         let mut lan = cluster();
@@ -179,7 +179,7 @@ fn both_sides_add_to_a_new_or_emptied_key(cluster: &dyn Fn() -> Lan) {
 
 /// Two keys expire while the laptop is away, and it then writes them again. Their old contents must not come back,
 /// whether or not the servers knew of the TTLs.
-fn a_key_that_expired_offline_starts_empty(cluster: &dyn Fn() -> Lan) {
+fn a_key_that_expired_offline_starts_empty(cluster: &dyn Fn() -> CheckedLan) {
     for is_ttl_set_before_leaving in [false, true] {
         let mut lan = cluster();
         lan.run_all(0, &["HSET hash old 1", "INCRBY n 100"]);
@@ -197,7 +197,7 @@ fn a_key_that_expired_offline_starts_empty(cluster: &dyn Fn() -> Lan) {
 
 /// The laptop extends a TTL, while a server adds a field and then sees the key expire. After the merge the key is back,
 /// with both fields.
-fn an_extended_ttl_keeps_the_other_sides_field(cluster: &dyn Fn() -> Lan) {
+fn an_extended_ttl_keeps_the_other_sides_field(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     lan.run_all(0, &["HSET hash a 1", "PEXPIREAT hash 35000"]);
     lan.leave(&[LAPTOP]);
@@ -212,14 +212,14 @@ fn an_extended_ttl_keeps_the_other_sides_field(cluster: &dyn Fn() -> Lan) {
 
 /// The laptop removes items, while a server adds them again with unchanged values. These adds must still count as
 /// writes, and win.
-fn a_repeated_strong_add_beats_an_offline_removal(cluster: &dyn Fn() -> Lan) {
+fn a_repeated_strong_add_beats_an_offline_removal(cluster: &dyn Fn() -> CheckedLan) {
     let (mut lan, adds) = (cluster(), ["SADD set x", "ZADD sorted 1 x", "HSET hash x 1"]);
     lan.diverge(&adds, &["SREM set x", "ZREM sorted x", "HDEL hash x"], &adds);
     lan.rejoin_and_check();
     lan.assert_values(&[("set", "x"), ("sorted", "x=1"), ("hash", "x=1")]);
 }
 
-fn offline_and_strong_increments_add_up_and_keep_the_offline_ttl(cluster: &dyn Fn() -> Lan) {
+fn offline_and_strong_increments_add_up_and_keep_the_offline_ttl(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     let offline = ["INCRBY new 5", "PEXPIREAT new 900000", "INCRBY old 5", "PEXPIREAT old 900000"];
     lan.diverge(&["SET old 100"], &offline, &["INCRBY new 1", "INCRBY old 1"]);
@@ -229,7 +229,7 @@ fn offline_and_strong_increments_add_up_and_keep_the_offline_ttl(cluster: &dyn F
 
 /// Both laptops hold three late writes. They separate, and one of them overwrites or deletes all three. The result must
 /// not depend on which laptop returns first.
-fn an_overwritten_late_write_is_not_revived_by_the_other_laptop(cluster: &dyn Fn() -> Lan) {
+fn an_overwritten_late_write_is_not_revived_by_the_other_laptop(cluster: &dyn Fn() -> CheckedLan) {
     for first in [LAPTOP, OTHER_LAPTOP] {
         let mut lan = cluster();
         lan.diverge(&[], &["SET edited old", "SET deleted old", "HSET hash a old"], &[]);
@@ -243,7 +243,7 @@ fn an_overwritten_late_write_is_not_revived_by_the_other_laptop(cluster: &dyn Fn
     }
 }
 
-fn late_writes_merge_after_a_switch_back_to_eventual_mode(cluster: &dyn Fn() -> Lan) {
+fn late_writes_merge_after_a_switch_back_to_eventual_mode(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     let offline = ["INCRBY n 5", "DEL old", "SADD set a", "RPUSH list b"];
     lan.diverge(&["SET old 1", "RPUSH list a"], &offline, &["INCRBY n 1", "SADD set b"]);
@@ -252,7 +252,7 @@ fn late_writes_merge_after_a_switch_back_to_eventual_mode(cluster: &dyn Fn() -> 
     lan.assert_values(&[("n", "6"), ("old", "nil"), ("set", "a b"), ("list", "a b")]);
 }
 
-fn a_strong_set_or_delete_replaces_late_writes(cluster: &dyn Fn() -> Lan) {
+fn a_strong_set_or_delete_replaces_late_writes(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     lan.diverge(&["HSET hash a 1"], &["HSET hash b 2", "INCRBY n 5"], &["DEL hash", "SET n 100"]);
     lan.advance(LONG_WAIT);
@@ -262,7 +262,7 @@ fn a_strong_set_or_delete_replaces_late_writes(cluster: &dyn Fn() -> Lan) {
 
 /// One expired key is recreated each second, so that some writes come before the purge and some after it. No key may
 /// get its old field back.
-fn a_recreated_key_is_the_same_before_and_after_purging(cluster: &dyn Fn() -> Lan) {
+fn a_recreated_key_is_the_same_before_and_after_purging(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     let keys: Vec<_> = (0..50).map(|key| format!("k{key}")).collect();
     for key in &keys {
@@ -271,7 +271,7 @@ fn a_recreated_key_is_the_same_before_and_after_purging(cluster: &dyn Fn() -> La
     lan.switch_to(Mode::Strong);
     lan.advance(Duration::from_millis(75_000 - lan.wall().0));
     let stored_keys =
-        |lan: &Lan| lan.sum_over_replicas(|it| it.store().keys_with_deadline() as u64);
+        |lan: &CheckedLan| lan.sum_over_replicas(|it| it.store().keys_with_deadline() as u64);
     // The keys have expired, but all 5 replicas keep them for a minute. They are purged while the loop recreates them.
     assert_eq!(stored_keys(&lan), 250);
     for key in &keys[1..] {
@@ -284,7 +284,7 @@ fn a_recreated_key_is_the_same_before_and_after_purging(cluster: &dyn Fn() -> La
     assert_eq!(lan.sum_over_replicas(|it| it.counters().damage), 0);
 }
 
-fn a_key_that_is_recreated_during_a_flush_starts_empty(cluster: &dyn Fn() -> Lan) {
+fn a_key_that_is_recreated_during_a_flush_starts_empty(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     lan.run_unmodelled(0, &["HSET hash old 1", "INCRBY n 100"]);
     // A flush runs in the background only if it has many keys to delete.
@@ -298,7 +298,7 @@ fn a_key_that_is_recreated_during_a_flush_starts_empty(cluster: &dyn Fn() -> Lan
 }
 
 /// The servers' lists hide the laptop's late hash and string. Popping the only element must delete the whole key.
-fn emptying_a_list_does_not_reveal_a_late_value_of_another_type(cluster: &dyn Fn() -> Lan) {
+fn emptying_a_list_does_not_reveal_a_late_value_of_another_type(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     lan.diverge(&[], &["HSET one a 1", "SET two text"], &["RPUSH one x", "RPUSH two y"]);
     lan.rejoin_and_check();
@@ -308,7 +308,9 @@ fn emptying_a_list_does_not_reveal_a_late_value_of_another_type(cluster: &dyn Fn
 }
 
 /// The laptop deletes a list and pushes to it again, while a server pops the old element.
-fn a_pop_does_not_remove_an_element_pushed_after_an_offline_delete(cluster: &dyn Fn() -> Lan) {
+fn a_pop_does_not_remove_an_element_pushed_after_an_offline_delete(
+    cluster: &dyn Fn() -> CheckedLan,
+) {
     let mut lan = cluster();
     lan.diverge(&["RPUSH list old"], &["DEL list", "RPUSH list new"], &[]);
     assert_eq!(lan.run(0, "LPOP list"), "old");
@@ -318,7 +320,7 @@ fn a_pop_does_not_remove_an_element_pushed_after_an_offline_delete(cluster: &dyn
 
 /// The first laptop returns, a server removes two of its writes, and all nodes restart. The second laptop then brings
 /// the same late writes.
-fn a_merged_write_is_not_merged_again_after_restarts(cluster: &dyn Fn() -> Lan) {
+fn a_merged_write_is_not_merged_again_after_restarts(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     lan.diverge(&[], &["INCRBY n 5", "RPUSH list a", "SET gone 1"], &["INCRBY n 1"]);
     lan.move_to(&[LAPTOP], OFFICE);
@@ -331,7 +333,7 @@ fn a_merged_write_is_not_merged_again_after_restarts(cluster: &dyn Fn() -> Lan) 
 }
 
 /// A strong transaction removes the only field that the servers know. The laptop's field survives, without the TTL.
-fn a_transaction_that_empties_a_key_removes_its_ttl(cluster: &dyn Fn() -> Lan) {
+fn a_transaction_that_empties_a_key_removes_its_ttl(cluster: &dyn Fn() -> CheckedLan) {
     let mut lan = cluster();
     lan.diverge(
         &["HSET hash a 1", "PEXPIREAT hash 900000"],

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::command::{Action, Contents, Type, format_item};
-use super::lan::{Conditions, HOME, Lan, SECOND, SERVERS};
+use super::lan::{CheckedLan, Conditions, HOME, SECOND, SERVERS};
 use super::oracle::serving_replicas;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::role::{self, Role};
@@ -85,7 +85,7 @@ impl Write {
 
 /// Runs a random command, after a `DEL` if the key has another type. Adds the commands that change the key to `writes`.
 fn write_at_random(
-    lan: &mut Lan,
+    lan: &mut CheckedLan,
     rng: &mut fastrand::Rng,
     (side, node): (usize, usize),
     key: &str,
@@ -125,7 +125,8 @@ fn run(seed: u64) -> (usize, Vec<String>) {
     let layout = Layout::new(2, SERVERS + 2).ok().filter(|_| seed % 2 == 1);
     let (has_three_sides, has_small_chunks) = (seed % 4 >= 2, seed % 8 >= 4);
     let chunk_bytes = if has_small_chunks { 200 } else { Conditions::default().chunk_bytes };
-    let mut lan = Lan::new(Conditions { seed, layout, chunk_bytes, ..Conditions::default() });
+    let mut lan =
+        CheckedLan::new(Conditions { seed, layout, chunk_bytes, ..Conditions::default() });
     let mut keys = Vec::from_iter((0..KEYS).map(|it| (format!("k{it}"), Vec::new())));
     for (key, writes) in &mut keys {
         (0..rng.u8(..3))
@@ -218,13 +219,13 @@ fn every_lost_value_has_a_record_with_shards_three_sides_and_small_chunks() {
 /// hidden only when a third is removed.
 #[test]
 fn a_hash_field_is_recorded_once_when_a_set_hides_it() {
-    let take_recorded_fields = |lan: &mut Lan| {
+    let take_recorded_fields = |lan: &mut CheckedLan| {
         let records = std::mem::take(&mut lan.conflict_observer.records);
         let fields = records.iter().filter(|it| Role::of(&it.loser.field) == Role::Hash);
         BTreeSet::from_iter(fields.map(|it| text(role::name(&it.loser.field))))
     };
     let members = String::from_iter((0..100).map(|it| format!(" m{it}")));
-    let mut lan = Lan::new(Conditions::default());
+    let mut lan = CheckedLan::new(Conditions::default());
     lan.leave(&[SERVERS]);
     lan.write(SERVERS, "large", &["HSET a 1 b 2 c 3"]);
     lan.write(SERVERS, "small", &["HSET d 4 e 5"]);

@@ -32,7 +32,7 @@ impl DurabilityChecker {
     /// Raises the minimum stamps for a write that was acknowledged to its client.
     pub(super) fn add(&mut self, write: &OracleWrite) {
         for cell in &write.cells {
-            let stamp_min = self.stamps_min.entry(cell.key).or_insert(write.stamp);
+            let stamp_min = self.stamps_min.entry(cell.key_number).or_insert(write.stamp);
             *stamp_min = write.stamp.max(*stamp_min);
         }
     }
@@ -45,7 +45,7 @@ impl DurabilityChecker {
             nodes.filter(|node| world.has_disks() || world.shard(*node).is_some()).collect();
         let minimums_before_crash = std::mem::take(&mut self.stamps_min);
         for (key, stamp_min) in &minimums_before_crash {
-            let shown = nodes_with_data.iter().filter_map(|node| oracle.shown(*node, *key));
+            let shown = nodes_with_data.iter().filter_map(|node| oracle.shown_write(*node, *key));
             if let Some(surviving) = shown.map(|(write, _)| write.stamp).max() {
                 self.stamps_min.insert(*key, surviving);
             }
@@ -76,7 +76,7 @@ impl DurabilityChecker {
                 {
                     let key = oracle.key(*key);
                     let text = format!("{stamp_min} of {key} was acknowledged; it shows {shown:?}");
-                    return Err(Fault::at(node, "acknowledged", text));
+                    return Err(Fault::at_node(node, "acknowledged", text));
                 }
             }
         }

@@ -55,7 +55,7 @@ impl ConfirmationChecker {
                 self.pending.remove(token)
             else {
                 let text = "got an answer to a question that nobody asked".to_owned();
-                return Err(Fault::at(node, "answer", text));
+                return Err(Fault::at_node(node, "answer", text));
             };
             let peer_kept_data = world.incarnation(peer) == incarnation
                 && resync_count(world, peer) == resyncs_before;
@@ -63,13 +63,13 @@ impl ConfirmationChecker {
             let Some(dot) = dot.filter(|_| *is_confirmed && peer_kept_data) else { continue };
             for dot in (1..=dot.seq).map(|seq| Dot { seq, ..dot }) {
                 let Some((stamp, cell)) = oracle.cell_with_dot(dot) else { continue };
-                let shown = oracle.shown(peer, cell.key).map(|(write, _)| write.stamp);
+                let shown = oracle.shown_write(peer, cell.key_number).map(|(write, _)| write.stamp);
                 if shown.is_none_or(|shown| shown < stamp)
-                    && !oracle.is_collected(shard, cell.key, stamp)
+                    && !oracle.is_collected(shard, cell.key_number, stamp)
                 {
                     let text =
                         format!("was told that n{} holds {dot}, which it does not", peer + 1);
-                    return Err(Fault::at(node, "answer", text));
+                    return Err(Fault::at_node(node, "answer", text));
                 }
             }
         }

@@ -27,22 +27,23 @@ pub(super) fn check(
             continue;
         }
         let stamp_at_node = |key| reader.stamp(oracle.key(key)).map(|(stamp, _)| stamp);
-        let mut keys = write.cells.iter().map(|cell| cell.key);
+        let mut keys = write.cells.iter().map(|cell| cell.key_number);
         let Some(visible_key) = keys.find(|key| stamp_at_node(*key) == Some(write.stamp)) else {
             continue;
         };
         for cell in &write.cells {
-            let shown = stamp_at_node(cell.key);
+            let shown = stamp_at_node(cell.key_number);
             if shown.is_none_or(|shown| shown < write.stamp)
-                && !oracle.is_superseded(cell.key, write.stamp)
-                && !oracle.is_collected(shard, cell.key, write.stamp)
+                && !oracle.is_superseded(cell.key_number, write.stamp)
+                && !oracle.is_collected(shard, cell.key_number, write.stamp)
             {
-                let (visible_key, missing_key) = (oracle.key(visible_key), oracle.key(cell.key));
+                let (visible_key, missing_key) =
+                    (oracle.key(visible_key), oracle.key(cell.key_number));
                 let text = format!(
                     "{} shows for {visible_key}, but {missing_key} has {shown:?}",
                     write.stamp
                 );
-                return Err(Fault::at(node, "batch", text));
+                return Err(Fault::at_node(node, "batch", text));
             }
         }
     }

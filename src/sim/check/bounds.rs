@@ -25,7 +25,7 @@ pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<
     let (outgoing, incoming) = shard.exchanges();
     if outgoing > exchanges_max || incoming > exchanges_max {
         let text = format!("sends {outgoing} deltas and receives {incoming} at once");
-        return Err(Fault::at(node, "bounds", text));
+        return Err(Fault::at_node(node, "bounds", text));
     }
     Ok(())
 }
@@ -36,10 +36,10 @@ fn differing_cells(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
     let cells = |shard: &Shard| -> BTreeSet<String> {
         let store = shard.store();
         let is_comparable = |key: &Key| {
-            store.expired_at(key, store.expiry_watermark()).is_none()
+            store.passed_deadline(key, store.expiry_watermark()).is_none()
                 && !oracle.may_have_survivor(key)
         };
-        let cells = store.all().filter(|(_, _, cell)| is_comparable(&cell.key));
+        let cells = store.all_cells().filter(|(_, _, cell)| is_comparable(&cell.key));
         cells.map(|(stamp, _, cell)| format!("{} {:?} {stamp}", cell.key, cell.field)).collect()
     };
     cells(one).symmetric_difference(&cells(other)).take(DIFFERENCES_LISTED_MAX).cloned().collect()
@@ -68,22 +68,26 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
                 let peer = other + 1;
                 let text =
                     format!("holds what n{peer} holds ({hash}), but other cells: {differences:?}");
-                return Err(Fault::at(node, "alarm", text));
+                return Err(Fault::at_node(node, "alarm", text));
             }
             Event::Quarantined { peer, why } => {
                 let text = format!("quarantines n{}: {why}", world.node(*peer) + 1);
-                return Err(Fault::at(node, "alarm", text));
+                return Err(Fault::at_node(node, "alarm", text));
             }
             // The node takes a peer for a member of another strong cluster.
             Event::Strong(event) if matches!(**event, StrongEvent::Strangers { .. }) => {
-                return Err(Fault::at(node, "alarm", format!("meets another cluster: {event:?}")));
+                return Err(Fault::at_node(
+                    node,
+                    "alarm",
+                    format!("meets another cluster: {event:?}"),
+                ));
             }
             _ => {}
         }
     }
     let refused = shard.counters().messages_refused;
     if refused > 0 {
-        return Err(Fault::at(node, "alarm", format!("has refused {refused} messages")));
+        return Err(Fault::at_node(node, "alarm", format!("has refused {refused} messages")));
     }
     Ok(())
 }

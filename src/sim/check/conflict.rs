@@ -30,7 +30,7 @@ pub(super) fn check(
     let is_exempt = |conflict: &Conflict| {
         oracle.was_collected(&conflict.key)
             || is_ending(&conflict.key)
-            || oracle.has_lost_in_join(conflict)
+            || oracle.is_loser_skipped_in_join(conflict)
     };
     let reported = world.output().events.iter().filter_map(|event| match event {
         Event::Conflict(conflict) => Some(conflict).filter(|it| !is_exempt(it)),
@@ -45,14 +45,14 @@ pub(super) fn check(
             }
             None => {
                 let text = format!("calls {loser} of {key} lost to {winner}, which knew of it");
-                return Err(Fault::at(node, "conflict", text));
+                return Err(Fault::at_node(node, "conflict", text));
             }
         }
     }
     match missing.first() {
         Some(Conflict { key, winner, loser }) => {
             let text = format!("does not say that {loser} of {key} is lost to {winner}");
-            Err(Fault::at(node, "conflict", text))
+            Err(Fault::at_node(node, "conflict", text))
         }
         None => Ok(()),
     }

@@ -85,7 +85,7 @@ pub struct Checks {
     durability: DurabilityChecker,
     confirmations: ConfirmationChecker,
     /// The writes whose replies have not reached their clients, by the oracle's numbers.
-    unacknowledged: BTreeMap<Token, usize>,
+    unacknowledged_writes: BTreeMap<Token, usize>,
     /// The expected results of the current step.
     expected: ExpectedStep,
     /// The checkers whose failures are ignored, so that tests can reach the others.
@@ -107,21 +107,21 @@ struct ExpectedStep {
     /// The writes that the step delivers or makes, by the oracle's numbers.
     writes: Vec<usize>,
     /// The dots that the step's message has delivered so far, to recognize one that it repeats.
-    dots: BTreeSet<Dot>,
+    delivered_dots: BTreeSet<Dot>,
     conflicts: Vec<Conflict>,
     /// The node that stops or is rolled back in this step.
     stopped_node: Option<usize>,
     /// The cells that the step delivers as part of a peer's full copy. An empty node merges them in this step. Any
     /// other node merges them only when the copy is complete, in its join.
-    copied: Vec<CopiedCell>,
+    full_copy_cells: Vec<FullCopyCell>,
 }
 
 /// A cell in a chunk of a peer's full copy.
 #[derive(Clone, Copy, Debug)]
-struct CopiedCell {
+struct FullCopyCell {
     /// The oracle's number of its write.
     write_number: usize,
-    key: usize,
+    key_number: usize,
     /// Its dot, unless the receiver held that dot already.
     new_dot: Option<Dot>,
 }
@@ -137,12 +137,12 @@ enum Arrival {
 
 impl Fault {
     /// Returns a violation at `node`. `Checks::unless_muted` fills in the time.
-    fn at(node: usize, checker: &'static str, what: String) -> Self {
+    fn at_node(node: usize, checker: &'static str, what: String) -> Self {
         Self { at: Time::START, node: Some(node), checker, what }
     }
 
     /// Returns a violation that concerns no single node.
-    fn anywhere(checker: &'static str, what: String) -> Self {
+    fn without_node(checker: &'static str, what: String) -> Self {
         Self { at: Time::START, node: None, checker, what }
     }
 }
@@ -167,7 +167,7 @@ impl Checks {
             vectors: VectorChecker::new(nodes),
             durability: DurabilityChecker::default(),
             confirmations: ConfirmationChecker::default(),
-            unacknowledged: BTreeMap::new(),
+            unacknowledged_writes: BTreeMap::new(),
             expected: ExpectedStep::default(),
             muted: &[],
             exchanges_max: EXCHANGES_MAX,
@@ -214,7 +214,7 @@ impl Checks {
         let result = self.check_step(world);
         // A write counts as acknowledged only once its reply has gone out to the client.
         for token in world.released() {
-            if let Some(write_number) = self.unacknowledged.remove(token) {
+            if let Some(write_number) = self.unacknowledged_writes.remove(token) {
                 self.durability.add(&self.oracle.writes()[write_number]);
             }
         }
@@ -262,7 +262,7 @@ impl Checks {
     /// The first invariant that is violated.
     pub fn finish(&self, world: &World) -> Result<(), Fault> {
         self.unless_muted(world, same::check(world, &self.oracle))?;
-        let keys: Vec<usize> = self.oracle.keys().map(|(key, _)| key).collect();
+        let keys: Vec<usize> = self.oracle.keys().map(|(key_number, _)| key_number).collect();
         for (node, _) in world.shards() {
             self.unless_muted(world, resurrection::check(world, node, &self.oracle, &keys))?;
         }
@@ -280,12 +280,12 @@ impl Checks {
     /// Updates the oracle with a node's own actions: internal writes, joins and tombstone collection.
     fn observe_events(&mut self, world: &World, node: usize) {
         let Some(shard) = world.shard(node) else { return };
-        for &CopiedCell { write_number, key, new_dot } in &self.expected.copied {
+        for &FullCopyCell { write_number, key_number, new_dot } in &self.expected.full_copy_cells {
             let is_merged = new_dot.is_some_and(|dot| shard.vector().contains(dot));
-            self.expected.conflicts.extend(self.oracle.on_copied_cell(
+            self.expected.conflicts.extend(self.oracle.on_full_copy_cell(
                 node,
                 write_number,
-                key,
+                key_number,
                 is_merged,
             ));
         }
@@ -300,11 +300,13 @@ impl Checks {
                     self.oracle.on_join(node, shard);
                     self.visibility.forget(node);
                     self.vectors.forget(node);
-                    self.expected.touched_keys = self.oracle.keys().map(|(key, _)| key).collect();
+                    self.expected.touched_keys =
+                        self.oracle.keys().map(|(key_number, _)| key_number).collect();
                 }
                 Event::Collected { .. } => {
                     self.oracle.on_collection(shard);
-                    self.expected.touched_keys = self.oracle.keys().map(|(key, _)| key).collect();
+                    self.expected.touched_keys =
+                        self.oracle.keys().map(|(key_number, _)| key_number).collect();
                 }
                 _ => {}
             }
@@ -339,7 +341,7 @@ impl Checks {
                     }
                     Message::Delta { chunk, .. } => {
                         let resync_source =
-                            world.shard(*to).and_then(|shard| shard.gossip().source());
+                            world.shard(*to).and_then(|shard| shard.gossip().full_copy_source());
                         let is_copy = resync_source == Some(world.id(*from));
                         let arrival = if is_copy { Arrival::FullCopy } else { Arrival::Gossip };
                         self.expect_writes(world, *to, &chunk.writes, arrival)?;
@@ -387,39 +389,48 @@ impl Checks {
                 self.oracle.exclude_write(write.last_dot());
                 continue;
             }
-            let number = match self.oracle.find_matching_write(node, write) {
+            let write_number = match self.oracle.find_matching_write(node, write) {
                 Err(_) if self.muted.contains(&INVENTED_IN_MESSAGES) => {
-                    self.oracle.by_stamp(write.stamp)
+                    self.oracle.write_number_of(write.stamp)
                 }
                 found => Some(found?),
             };
-            let Some(number) = number else { continue };
+            let Some(write_number) = write_number else { continue };
             if arrival == Arrival::FullCopy {
                 for (seq, cell) in (write.seq..).zip(&write.cells) {
                     let new_dot =
                         Some(Dot { seq, ..write.dot() }).filter(|it| !shard.vector().contains(*it));
-                    let key = self.oracle.key_number(&cell.key);
-                    self.expected.copied.push(CopiedCell { write_number: number, key, new_dot });
+                    let key_number = self.oracle.key_number(&cell.key);
+                    self.expected.full_copy_cells.push(FullCopyCell {
+                        write_number,
+                        key_number,
+                        new_dot,
+                    });
                 }
                 continue;
             }
-            self.expected.writes.push(number);
+            self.expected.writes.push(write_number);
             let origin = write.stamp.origin;
             // A write may replace earlier writes to its cell, whose dots directly precede its own. `covers` is their
             // number. The node counts those dots as received too, and skips their cells if they come later in this
             // message.
-            let covered = write.seq.saturating_sub(u64::from(write.covers))..write.seq;
-            self.expected.dots.extend(covered.map(|seq| Dot { origin, seq }));
+            let covered_seqs = write.seq.saturating_sub(u64::from(write.covers))..write.seq;
+            self.expected.delivered_dots.extend(covered_seqs.map(|seq| Dot { origin, seq }));
             for (seq, cell) in (write.seq..).zip(&write.cells) {
-                let key = self.oracle.key_number(&cell.key);
-                self.expected.touched_keys.push(key);
+                let key_number = self.oracle.key_number(&cell.key);
+                self.expected.touched_keys.push(key_number);
                 let dot = Dot { origin, seq };
                 if self.oracle.is_skipped_after_join(node, shard, dot) {
                     continue;
                 }
-                let repeated = !self.expected.dots.insert(dot);
-                let is_merged = !repeated && !shard.vector().contains(dot);
-                self.expected.conflicts.extend(self.oracle.deliver(node, number, key, is_merged));
+                let is_repeated = !self.expected.delivered_dots.insert(dot);
+                let is_merged = !is_repeated && !shard.vector().contains(dot);
+                self.expected.conflicts.extend(self.oracle.deliver(
+                    node,
+                    write_number,
+                    key_number,
+                    is_merged,
+                ));
             }
         }
         Ok(())
@@ -454,20 +465,24 @@ impl Checks {
                 let deletes = matches!(request, ClientRequest::Delete(_));
                 if deletes && *changed != cells.len() {
                     let text = format!("deleted {changed} keys, where {} showed", cells.len());
-                    return Err(Fault::at(node, "shown", text));
+                    return Err(Fault::at_node(node, "shown", text));
                 }
                 (*stamp, *dot)
             }
             Some((_, Reply::Nothing)) if cells.is_empty() => return Ok(()),
             other => {
-                return Err(Fault::at(node, "shown", format!("answered {request:?} by {other:?}")));
+                return Err(Fault::at_node(
+                    node,
+                    "shown",
+                    format!("answered {request:?} by {other:?}"),
+                ));
             }
         };
-        self.expected.touched_keys.extend(cells.iter().map(|(key, _)| *key));
+        self.expected.touched_keys.extend(cells.iter().map(|(key_number, _)| *key_number));
         self.oracle.record_write(node, stamp, dot, cells)?;
         let write_number = self.oracle.writes().len() - 1;
         self.expected.writes.push(write_number);
-        self.unacknowledged.insert(token, write_number);
+        self.unacknowledged_writes.insert(token, write_number);
         Ok(())
     }
 
@@ -475,9 +490,9 @@ impl Checks {
     /// Only visible keys are deleted.
     fn expected_cells(&mut self, node: usize, request: &ClientRequest) -> Vec<(usize, Content)> {
         let mut cells: Vec<(usize, Content)> = Vec::new();
-        let mut set = |key: usize, content: Content| {
-            cells.retain(|(known, _)| *known != key);
-            cells.push((key, content));
+        let mut set = |key_number: usize, content: Content| {
+            cells.retain(|(other_number, _)| *other_number != key_number);
+            cells.push((key_number, content));
         };
         match request {
             ClientRequest::Set(key, value) => {
@@ -490,10 +505,10 @@ impl Checks {
             }
             ClientRequest::Delete(keys) => {
                 for key in keys {
-                    let key = self.oracle.key_number(key);
-                    let shown = self.oracle.shown(node, key);
+                    let key_number = self.oracle.key_number(key);
+                    let shown = self.oracle.shown_write(node, key_number);
                     if shown.is_some_and(|(_, cell)| cell.content.value().is_some()) {
-                        set(key, Content::Tombstone);
+                        set(key_number, Content::Tombstone);
                     }
                 }
             }
@@ -506,7 +521,7 @@ impl Checks {
             | ClientRequest::Expire(..)
             | ClientRequest::Switch { .. } => {}
         }
-        cells.sort_by_key(|(key, _)| self.oracle.key(*key).clone());
+        cells.sort_by_key(|(key_number, _)| self.oracle.key(*key_number).clone());
         cells
     }
 }

@@ -40,12 +40,12 @@ pub(super) struct OracleWrite {
 pub(super) struct OracleCell {
     pub(super) dot: Dot,
     /// The key's number.
-    pub(super) key: usize,
+    pub(super) key_number: usize,
     /// How many writes to the key were made before this one, at any node.
     position: usize,
     pub(super) content: Content,
     /// The writes to the key that the writer had seen.
-    past: WriteBitSet,
+    causal_past: WriteBitSet,
 }
 
 /// The expected state of a node.
@@ -78,9 +78,9 @@ pub(super) struct Oracle {
     /// For each key, the writes that deleted it.
     deletions: BTreeMap<usize, Vec<usize>>,
     /// The dots of the deletes whose tombstones any node has collected.
-    collected: BTreeSet<Dot>,
+    collected_deletes: BTreeSet<Dot>,
     /// The dots that are not modelled: those of internal writes, and of writes to keys that may have a TTL.
-    excluded: BTreeSet<Dot>,
+    excluded_dots: BTreeSet<Dot>,
     /// For each node, the expected states that a crash could take it back to. Each comes with the length of the node's
     /// journal at that time, in frames.
     checkpoints: Vec<Vec<(usize, NodeModel)>>,
@@ -89,7 +89,7 @@ pub(super) struct Oracle {
     has_any_join_begun: bool,
     /// The writes, by key and stamp, that a node may have skipped in a join: afterwards its version vector included the
     /// write's dot, but it showed another write or none.
-    lost_in_join: BTreeSet<(usize, Stamp)>,
+    skipped_in_join: BTreeSet<(usize, Stamp)>,
 }
 
 impl WriteBitSet {
@@ -158,33 +158,38 @@ impl Oracle {
     }
 
     /// The write that a node should show for a key, and its cell.
-    pub(super) fn shown(&self, node: usize, key: usize) -> Option<(&OracleWrite, &OracleCell)> {
-        let write = &self.writes[*self.models[node].shown_writes.get(&key)?];
-        write.cell(key).map(|cell| (write, cell))
+    pub(super) fn shown_write(
+        &self,
+        node: usize,
+        key_number: usize,
+    ) -> Option<(&OracleWrite, &OracleCell)> {
+        let write = &self.writes[*self.models[node].shown_writes.get(&key_number)?];
+        write.cell(key_number).map(|cell| (write, cell))
     }
 
     /// Excludes a dot from the checks, because its cell is internal.
     pub(super) fn exclude_dot(&mut self, dot: Dot) {
-        self.excluded.insert(dot);
+        self.excluded_dots.insert(dot);
     }
 
-    /// Excludes from the checks the write whose last dot is `last`. Its first dot is not known, so this goes back from
-    /// `last` until it meets a dot that is already recorded or excluded.
-    pub(super) fn exclude_write(&mut self, last: Dot) {
-        let is_known = |dot: &Dot| self.by_dot.contains_key(dot) || self.excluded.contains(dot);
-        let new = (1..=last.seq).rev().map(|seq| Dot { seq, ..last });
-        let new: Vec<_> = new.take_while(|dot| !is_known(dot)).collect();
-        self.excluded.extend(new);
+    /// Excludes from the checks the write whose last dot is `last_dot`. Its first dot is not known, so this goes back from
+    /// `last_dot` until it meets a dot that is already recorded or excluded.
+    pub(super) fn exclude_write(&mut self, last_dot: Dot) {
+        let is_known =
+            |dot: &Dot| self.by_dot.contains_key(dot) || self.excluded_dots.contains(dot);
+        let dots = (1..=last_dot.seq).rev().map(|seq| Dot { seq, ..last_dot });
+        let dots: Vec<_> = dots.take_while(|dot| !is_known(dot)).collect();
+        self.excluded_dots.extend(dots);
     }
 
     /// Whether this dot is excluded from the checks.
     pub(super) fn is_excluded(&self, dot: Dot) -> bool {
-        self.excluded.contains(&dot)
+        self.excluded_dots.contains(&dot)
     }
 
-    /// Whether the node with this `shard` has collected the tombstone of a delete of `key` whose stamp is at least
+    /// Whether the node with this `shard` has collected the tombstone of a delete of `key_number` whose stamp is at least
     /// `stamp`. It may then have no cell for the key.
-    pub(super) fn is_collected(&self, shard: &Shard, key: usize, stamp: Stamp) -> bool {
+    pub(super) fn is_collected(&self, shard: &Shard, key_number: usize, stamp: Stamp) -> bool {
         // Normally the node's horizon includes the deletes that it has collected. But a node that never had a peer
         // drops its horizon when it joins a full copy, and its collected deletes then remain only as dots in version
         // vectors. So after any join, a delete also counts as collected if its dot is in this node's vector and some
@@ -192,14 +197,15 @@ impl Oracle {
         let is_gone = |dot| {
             shard.horizon().contains(dot)
                 || self.has_any_join_begun
-                    && self.collected.contains(&dot)
+                    && self.collected_deletes.contains(&dot)
                     && shard.vector().contains(dot)
         };
-        self.deletions(key).any(|(deleted_at, cell)| deleted_at >= stamp && is_gone(cell.dot))
+        self.deletions(key_number)
+            .any(|(deleted_at, cell)| deleted_at >= stamp && is_gone(cell.dot))
     }
 
-    /// Whether a delete excuses a node for showing a lower stamp than that of the `acknowledged` write, or nothing.
-    /// Only a delete whose stamp is at least `acknowledged` can do so, in these cases:
+    /// Whether a delete excuses a node for showing a lower stamp than that of the `acknowledged_stamp` write, or nothing.
+    /// Only a delete whose stamp is at least `acknowledged_stamp` can do so, in these cases:
     ///
     /// - The key is absent, and the acknowledged write is that delete itself.
     /// - The key is absent, and some node has collected the delete's tombstone.
@@ -207,18 +213,19 @@ impl Oracle {
     ///   no longer hides that value.
     pub(super) fn is_explained_by_delete(
         &self,
-        key: usize,
-        acknowledged: Stamp,
-        shown: Option<Stamp>,
+        key_number: usize,
+        acknowledged_stamp: Stamp,
+        shown_stamp: Option<Stamp>,
     ) -> bool {
-        let shown = shown.and_then(|shown| self.writes[self.by_stamp(shown)?].cell(key));
+        let shown = shown_stamp
+            .and_then(|shown| self.writes[self.write_number_of(shown)?].cell(key_number));
         // An earlier tombstone counts as an absent key.
         let shown = shown.filter(|shown| shown.content != Content::Tombstone);
-        self.deletions(key).filter(|(deleted_at, _)| *deleted_at >= acknowledged).any(
+        self.deletions(key_number).filter(|(deleted_at, _)| *deleted_at >= acknowledged_stamp).any(
             |(deleted_at, deletion)| {
-                let was_collected = self.collected.contains(&deletion.dot);
+                let was_collected = self.collected_deletes.contains(&deletion.dot);
                 match shown {
-                    None => deleted_at == acknowledged || was_collected,
+                    None => deleted_at == acknowledged_stamp || was_collected,
                     Some(shown) => was_collected && !deletion.had_seen(shown),
                 }
             },
@@ -227,32 +234,37 @@ impl Oracle {
 
     /// Records the deletes that a node has collected.
     pub(super) fn on_collection(&mut self, shard: &Shard) {
-        for (key, deletions) in &self.deletions {
-            let cells = deletions.iter().filter_map(|number| self.writes[*number].cell(*key));
+        for (key_number, deletions) in &self.deletions {
+            let cells =
+                deletions.iter().filter_map(|number| self.writes[*number].cell(*key_number));
             let dots = cells.map(|cell| cell.dot).filter(|dot| shard.horizon().contains(*dot));
-            self.collected.extend(dots);
+            self.collected_deletes.extend(dots);
         }
     }
 
     /// Whether a deletion of a key was ever collected anywhere.
     pub(super) fn was_collected(&self, key: &Key) -> bool {
-        let Some(key) = self.key_numbers.get(key) else { return false };
-        self.deletions(*key).any(|(_, deletion)| self.collected.contains(&deletion.dot))
+        let Some(key_number) = self.key_numbers.get(key) else { return false };
+        self.deletions(*key_number)
+            .any(|(_, deletion)| self.collected_deletes.contains(&deletion.dot))
     }
 
     /// The deletions of a key.
-    pub(super) fn deletions(&self, key: usize) -> impl Iterator<Item = (Stamp, &OracleCell)> {
-        let deletions = self.deletions.get(&key).into_iter().flatten();
+    pub(super) fn deletions(
+        &self,
+        key_number: usize,
+    ) -> impl Iterator<Item = (Stamp, &OracleCell)> {
+        let deletions = self.deletions.get(&key_number).into_iter().flatten();
         let writes = deletions.map(|number| &self.writes[*number]);
-        writes.filter_map(move |write| Some((write.stamp, write.cell(key)?)))
+        writes.filter_map(move |write| Some((write.stamp, write.cell(key_number)?)))
     }
 
-    /// Whether some node may have skipped the conflict's losing write in a join (see `lost_in_join`). That node would
+    /// Whether some node may have skipped the conflict's losing write in a join (see `skipped_in_join`). That node would
     /// not report the conflict, so the checker exempts it.
-    pub(super) fn has_lost_in_join(&self, conflict: &Conflict) -> bool {
+    pub(super) fn is_loser_skipped_in_join(&self, conflict: &Conflict) -> bool {
         self.key_numbers
             .get(&conflict.key)
-            .is_some_and(|key| self.lost_in_join.contains(&(*key, conflict.loser)))
+            .is_some_and(|key_number| self.skipped_in_join.contains(&(*key_number, conflict.loser)))
     }
 
     /// Whether the node ignores a cell with this dot, because it has joined a full copy and its version vector already
@@ -262,39 +274,48 @@ impl Oracle {
     }
 
     /// Records that a cell of a peer's full copy has reached a node, and returns the conflict that the node should
-    /// report. Only a node that began empty merges such a cell at once (`is_merged`). Any other node keeps it for the
+    /// report. Only a node that began empty merges such a cell at once (`is_merged_count_cell`). Any other node keeps it for the
     /// join, and its model changes in `on_join`.
-    pub(super) fn on_copied_cell(
+    pub(super) fn on_full_copy_cell(
         &mut self,
         node: usize,
         write_number: usize,
-        key: usize,
+        key_number: usize,
         is_merged: bool,
     ) -> Option<Conflict> {
         self.has_any_join_begun = true;
-        if is_merged { self.deliver(node, write_number, key, is_merged) } else { None }
+        if is_merged { self.deliver(node, write_number, key_number, is_merged) } else { None }
     }
 
     /// Resets a node's model to its actual contents after a join, whose result the oracle does not predict. The
     /// checkers `vector` and `resurrection` then check those contents.
     pub(super) fn on_join(&mut self, node: usize, shard: &Shard) {
         (self.has_any_join_begun, self.models[node].has_joined) = (true, true);
-        (0..self.keys.len()).for_each(|key| self.adopt_actual_version(node, shard, key));
+        (0..self.keys.len())
+            .for_each(|key_number| self.adopt_actual_version(node, shard, key_number));
         for write in &self.writes {
             for cell in write.cells.iter().filter(|it| shard.vector().contains(it.dot)) {
-                if self.shown(node, cell.key).is_none_or(|(shown, _)| shown.stamp != write.stamp) {
-                    self.lost_in_join.insert((cell.key, write.stamp));
+                if self
+                    .shown_write(node, cell.key_number)
+                    .is_none_or(|(shown, _)| shown.stamp != write.stamp)
+                {
+                    self.skipped_in_join.insert((cell.key_number, write.stamp));
                 }
             }
         }
     }
 
-    /// Resets a node's model to its actual contents, for those `keys` whose value the oracle cannot predict (see
+    /// Resets a node's model to its actual contents, for those `key_numbers` whose value the oracle cannot predict (see
     /// `may_have_survivor`).
-    pub(super) fn adopt_unpredictable_keys(&mut self, node: usize, shard: &Shard, keys: &[usize]) {
-        for &key in keys {
-            if self.may_have_survivor(&self.keys[key]) {
-                self.adopt_actual_version(node, shard, key);
+    pub(super) fn adopt_unpredictable_keys(
+        &mut self,
+        node: usize,
+        shard: &Shard,
+        key_numbers: &[usize],
+    ) {
+        for &key_number in key_numbers {
+            if self.may_have_survivor(&self.keys[key_number]) {
+                self.adopt_actual_version(node, shard, key_number);
             }
         }
     }
@@ -310,91 +331,92 @@ impl Oracle {
         self.has_any_join_begun && self.was_collected(key)
     }
 
-    /// Sets a node's model of `key` to the version that the node really shows.
-    fn adopt_actual_version(&mut self, node: usize, shard: &Shard, key: usize) {
-        self.models[node].shown_writes.remove(&key);
-        let shown = shard.reader().stamp(&self.keys[key]);
-        if let Some(number) = shown.and_then(|(stamp, _)| self.by_stamp(stamp)) {
+    /// Sets a node's model of `key_number` to the version that the node really shows.
+    fn adopt_actual_version(&mut self, node: usize, shard: &Shard, key_number: usize) {
+        self.models[node].shown_writes.remove(&key_number);
+        let shown = shard.reader().stamp(&self.keys[key_number]);
+        if let Some(number) = shown.and_then(|(stamp, _)| self.write_number_of(stamp)) {
             let is_merged = true;
-            self.deliver(node, number, key, is_merged);
+            self.deliver(node, number, key_number, is_merged);
         }
     }
 
-    /// Saves a node's model as the state that the first `frames` of its journal would recover.
-    pub(super) fn checkpoint(&mut self, node: usize, frames: usize) {
+    /// Saves a node's model as the state that the first `frame_count` of its journal would recover.
+    pub(super) fn checkpoint(&mut self, node: usize, frame_count: usize) {
         let checkpoints = &mut self.checkpoints[node];
-        if checkpoints.last().is_none_or(|(saved_frames, _)| *saved_frames < frames) {
-            checkpoints.push((frames, self.models[node].clone()));
+        if checkpoints.last().is_none_or(|(saved_frames, _)| *saved_frames < frame_count) {
+            checkpoints.push((frame_count, self.models[node].clone()));
         }
     }
 
-    /// Rolls a node's model back after a crash that kept only the first `frames` of its journal.
-    pub(super) fn roll_back(&mut self, node: usize, frames: usize) {
+    /// Rolls a node's model back after a crash that kept only the first `frame_count` of its journal.
+    pub(super) fn roll_back(&mut self, node: usize, frame_count: usize) {
         let checkpoints = &mut self.checkpoints[node];
-        checkpoints.retain(|(saved_frames, _)| *saved_frames <= frames);
+        checkpoints.retain(|(saved_frames, _)| *saved_frames <= frame_count);
         self.models[node] =
             checkpoints.last().map_or_else(NodeModel::default, |(_, model)| model.clone());
     }
 
     /// Records a client's write at `node`, and checks its dots and stamp. `cells` has each cell's key number and
-    /// content, and `last` is the dot of the last cell.
+    /// content, and `last_dot` is the dot of the last cell.
     pub(super) fn record_write(
         &mut self,
         node: usize,
         stamp: Stamp,
-        last: Dot,
+        last_dot: Dot,
         cells: Vec<(usize, Content)>,
     ) -> Result<(), Fault> {
         let number = self.writes.len();
-        let first_seq = (last.seq + 1).saturating_sub(cells.len() as u64);
+        let first_seq = (last_dot.seq + 1).saturating_sub(cells.len() as u64);
         let mut write = OracleWrite { stamp, cells: Vec::new() };
-        for (index, (key, content)) in cells.into_iter().enumerate() {
-            let dot = Dot { origin: last.origin, seq: first_seq + index as u64 };
+        for (index, (key_number, content)) in cells.into_iter().enumerate() {
+            let dot = Dot { origin: last_dot.origin, seq: first_seq + index as u64 };
             if dot.seq == 0 || self.by_dot.insert(dot, (number, index)).is_some() {
-                return Err(Fault::at(node, "dots", format!("{dot} was given to two cells")));
+                return Err(Fault::at_node(node, "dots", format!("{dot} was given to two cells")));
             }
-            let position = self.write_counts[key];
-            self.write_counts[key] += 1;
-            let past = self.models[node].seen_writes.get(&key).cloned().unwrap_or_default();
+            let position = self.write_counts[key_number];
+            self.write_counts[key_number] += 1;
+            let causal_past =
+                self.models[node].seen_writes.get(&key_number).cloned().unwrap_or_default();
             if content == Content::Tombstone {
-                self.deletions.entry(key).or_default().push(number);
+                self.deletions.entry(key_number).or_default().push(number);
             }
-            write.cells.push(OracleCell { dot, key, position, content, past });
+            write.cells.push(OracleCell { dot, key_number, position, content, causal_past });
         }
         if self.by_stamp.insert(stamp, number).is_some() {
-            return Err(Fault::at(node, "dots", format!("{stamp} was given to two writes")));
+            return Err(Fault::at_node(node, "dots", format!("{stamp} was given to two writes")));
         }
-        let keys: Vec<_> = write.cells.iter().map(|cell| cell.key).collect();
+        let keys: Vec<_> = write.cells.iter().map(|cell| cell.key_number).collect();
         self.writes.push(write);
-        for key in keys {
-            if let Some((shown, _)) = self.shown(node, key)
+        for key_number in keys {
+            if let Some((shown, _)) = self.shown_write(node, key_number)
                 && shown.stamp >= stamp
             {
                 let text = format!("a new write got {stamp}, not above {} shown", shown.stamp);
-                return Err(Fault::at(node, "order", text));
+                return Err(Fault::at_node(node, "order", text));
             }
             let is_merged = true;
-            self.deliver(node, number, key, is_merged);
+            self.deliver(node, number, key_number, is_merged);
         }
         Ok(())
     }
 
     /// Returns the number of the write with this stamp.
-    pub(super) fn by_stamp(&self, stamp: Stamp) -> Option<usize> {
+    pub(super) fn write_number_of(&self, stamp: Stamp) -> Option<usize> {
         self.by_stamp.get(&stamp).copied()
     }
 
     /// Returns the number of the recorded write that a message carries, in whole or in part. Fails if no such write was
     /// recorded, or if its cells differ.
     pub(super) fn find_matching_write(&self, node: usize, write: &Write) -> Result<usize, Fault> {
-        let invented = |what: String| Fault::at(node, "invented", what);
+        let invented = |what: String| Fault::at_node(node, "invented", what);
         let stamp = write.stamp;
-        let Some(number) = self.by_stamp(stamp) else {
+        let Some(number) = self.write_number_of(stamp) else {
             return Err(invented(format!("{stamp} reached it, which nobody wrote")));
         };
         for (seq, cell) in (write.seq..).zip(&write.cells) {
-            let key = self.key_numbers.get(&cell.key);
-            let written = key.and_then(|key| self.writes[number].cell(*key));
+            let key_number = self.key_numbers.get(&cell.key);
+            let written = key_number.and_then(|key_number| self.writes[number].cell(*key_number));
             let Some(written) = written.filter(|_| cell.field.is_whole_key()) else {
                 return Err(invented(format!("{stamp} came with {:?}, not written", cell.key)));
             };
@@ -413,63 +435,69 @@ impl Oracle {
     }
 
     /// Whether anything greater than `stamp` was ever written to a key.
-    pub(super) fn is_superseded(&self, key: usize, stamp: Stamp) -> bool {
+    pub(super) fn is_superseded(&self, key_number: usize, stamp: Stamp) -> bool {
         let above = (Bound::Excluded(stamp), Bound::Unbounded);
         let mut later = self.by_stamp.range(above).map(|(_, number)| &self.writes[*number]);
-        later.any(|write| write.cell(key).is_some())
+        later.any(|write| write.cell(key_number).is_some())
     }
 
     /// Records that a cell of a write has reached a node, and returns the conflict that the node should report.
-    /// `is_merged` says that the node merges the cell, rather than skipping it as already known.
+    /// `is_merged_count_cell` says that the node merges the cell, rather than skipping it as already known.
     pub(super) fn deliver(
         &mut self,
         node: usize,
         write_number: usize,
-        key: usize,
+        key_number: usize,
         is_merged: bool,
     ) -> Option<Conflict> {
         let conflict =
-            if is_merged { self.predict_conflict(node, write_number, key) } else { None };
-        let new = &self.writes[write_number];
-        let cell = new.cell(key)?;
+            if is_merged { self.predict_conflict(node, write_number, key_number) } else { None };
+        let new_write = &self.writes[write_number];
+        let cell = new_write.cell(key_number)?;
         let model = &mut self.models[node];
-        let shown_number = model.shown_writes.entry(key).or_insert(write_number);
-        if self.writes[*shown_number].stamp < new.stamp {
+        let shown_number = model.shown_writes.entry(key_number).or_insert(write_number);
+        if self.writes[*shown_number].stamp < new_write.stamp {
             *shown_number = write_number;
         }
         if is_merged {
-            let seen_writes = model.seen_writes.entry(key).or_default();
-            seen_writes.merge(&cell.past);
+            let seen_writes = model.seen_writes.entry(key_number).or_default();
+            seen_writes.merge(&cell.causal_past);
             seen_writes.insert(cell.position);
         }
         conflict
     }
 
-    /// Returns the conflict between a write and the one that the node shows for `key`, if the two are concurrent.
-    fn predict_conflict(&self, node: usize, write_number: usize, key: usize) -> Option<Conflict> {
-        let new = &self.writes[write_number];
-        let (old, old_cell) = self.shown(node, key)?;
-        let new_cell = new.cell(key)?;
-        let had_seen =
-            old_cell.past.contains(new_cell.position) || new_cell.past.contains(old_cell.position);
-        if old.stamp == new.stamp || had_seen {
+    /// Returns the conflict between a write and the one that the node shows for `key_number`, if the two are concurrent.
+    fn predict_conflict(
+        &self,
+        node: usize,
+        write_number: usize,
+        key_number: usize,
+    ) -> Option<Conflict> {
+        let new_write = &self.writes[write_number];
+        let (old_write, old_cell) = self.shown_write(node, key_number)?;
+        let new_cell = new_write.cell(key_number)?;
+        let had_seen = old_cell.causal_past.contains(new_cell.position)
+            || new_cell.causal_past.contains(old_cell.position);
+        if old_write.stamp == new_write.stamp || had_seen {
             return None;
         }
-        let (winner, loser) = (old.stamp.max(new.stamp), old.stamp.min(new.stamp));
-        Some(Conflict { key: self.keys[key].clone(), winner, loser })
+        let (winner, loser) =
+            (old_write.stamp.max(new_write.stamp), old_write.stamp.min(new_write.stamp));
+        Some(Conflict { key: self.keys[key_number].clone(), winner, loser })
     }
 }
 
 impl OracleCell {
     /// Whether this cell's writer had seen `other`.
     pub(super) fn had_seen(&self, other: &Self) -> bool {
-        self.past.contains(other.position)
+        self.causal_past.contains(other.position)
     }
 }
 
 impl OracleWrite {
-    /// Returns the write's cell for `key`.
-    pub(super) fn cell(&self, key: usize) -> Option<&OracleCell> {
-        self.cells.iter().find(|cell| cell.key == key)
+    /// Returns the write's cell for `key_number`.
+    pub(super) fn cell(&self, key_number: usize) -> Option<&OracleCell> {
+        self.cells.iter().find(|cell| cell.key_number == key_number)
     }
 }

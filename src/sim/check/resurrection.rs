@@ -21,7 +21,7 @@ pub(super) fn check(
     for &key in keys {
         // The flag is `true` for a value, and `false` for a tombstone.
         let Some((stamp, true)) = reader.stamp(oracle.key(key)) else { continue };
-        let Some(write_number) = oracle.by_stamp(stamp) else { continue };
+        let Some(write_number) = oracle.write_number_of(stamp) else { continue };
         let Some(visible_cell) = oracle.write(write_number).cell(key) else { continue };
         for (deleted_at, deletion) in oracle.deletions(key) {
             if deleted_at > stamp
@@ -30,7 +30,7 @@ pub(super) fn check(
             {
                 let key = oracle.key(key);
                 let text = format!("{key} shows {stamp}, which was deleted by {deleted_at}");
-                return Err(Fault::at(node, "resurrection", text));
+                return Err(Fault::at_node(node, "resurrection", text));
             }
         }
     }

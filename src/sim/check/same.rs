@@ -27,29 +27,30 @@ const ROUND_OPENING: &str = "open";
 /// Compares every node with the first, and checks each node's scan.
 pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
     let mut shards = world.shards();
-    let Some((first, first_shard)) = shards.next() else { return Ok(()) };
+    let Some((first_node, first_shard)) = shards.next() else { return Ok(()) };
     for (node, shard) in shards {
-        for (number, key) in oracle.keys() {
+        for (key_number, key) in oracle.keys() {
             let (expected, actual) = (content(first_shard, key), content(shard, key));
             // One of the two nodes may have collected a tombstone that the other still has. That is no difference.
             let is_collected = match (&expected, &actual) {
                 (None, Some((stamp, Content::Tombstone))) => {
-                    oracle.is_collected(first_shard, number, *stamp)
+                    oracle.is_collected(first_shard, key_number, *stamp)
                 }
                 (Some((stamp, Content::Tombstone)), None) => {
-                    oracle.is_collected(shard, number, *stamp)
+                    oracle.is_collected(shard, key_number, *stamp)
                 }
                 _ => false,
             };
             if expected != actual && !is_collected {
-                let text = format!("{key} is {actual:?}, at n{} it is {expected:?}", first + 1);
-                return Err(Fault::at(node, "same", text));
+                let text =
+                    format!("{key} is {actual:?}, at n{} it is {expected:?}", first_node + 1);
+                return Err(Fault::at_node(node, "same", text));
             }
         }
         let (expected, actual) = (first_shard.summary(), shard.summary());
         if expected != actual {
-            let text = format!("sums up as {actual:?}, n{} as {expected:?}", first + 1);
-            return Err(Fault::at(node, "same", text));
+            let text = format!("sums up as {actual:?}, n{} as {expected:?}", first_node + 1);
+            return Err(Fault::at_node(node, "same", text));
         }
     }
     for (node, shard) in world.shards() {
@@ -75,16 +76,17 @@ fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> 
     scanned.retain(|key| !is_ending(key));
     scanned.sort_unstable();
     let reader = shard.reader();
-    let mut live: Vec<_> = oracle
+    let mut readable_keys: Vec<_> = oracle
         .keys()
         .map(|(_, key)| key.clone())
         .filter(|key| reader.contains(key, BEFORE_ANY_EXPIRY))
         .collect();
-    live.sort_unstable();
-    if scanned != live || shard.store().keys_live() != scanned_total {
+    readable_keys.sort_unstable();
+    if scanned != readable_keys || shard.store().keys_live() != scanned_total {
         let (scanned, counted) = (scanned.len(), shard.store().keys_live());
-        let text = format!("{} keys show, {scanned} are scanned, {counted} counted", live.len());
-        return Err(Fault::at(node, "same", text));
+        let text =
+            format!("{} keys show, {scanned} are scanned, {counted} counted", readable_keys.len());
+        return Err(Fault::at_node(node, "same", text));
     }
     Ok(())
 }
@@ -104,14 +106,14 @@ pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
     for (kind, count) in world.tally().kinds() {
         if kind != ROUND_OPENING && count.messages > 0 {
             let text = format!("{} messages of kind {kind} while idle", count.messages);
-            return Err(Fault::anywhere("quiet", text));
+            return Err(Fault::without_node("quiet", text));
         }
     }
     for (node, shard) in world.shards() {
         if shard.exchanges() != (0, 0) {
             let (outgoing, incoming) = shard.exchanges();
             let text = format!("{outgoing} deltas out and {incoming} in are left hanging");
-            return Err(Fault::at(node, "quiet", text));
+            return Err(Fault::at_node(node, "quiet", text));
         }
     }
     let uses_roster = world.plan().settings.roster;
@@ -120,20 +122,20 @@ pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
             let status = shard.collection();
             if status.tombstones > 0 {
                 let text = format!("tombstones are left: {status:?}");
-                return Err(Fault::at(node, "collected", text));
+                return Err(Fault::at_node(node, "collected", text));
             }
             if shard.store().keys_with_deadline() > 0 {
                 let text = "keys with deadlines that have passed are left".to_owned();
-                return Err(Fault::at(node, "expired", text));
+                return Err(Fault::at_node(node, "expired", text));
             }
             let is_resyncing = shard.is_filling();
             if is_resyncing {
-                return Err(Fault::at(node, "collected", "is still resyncing".to_owned()));
+                return Err(Fault::at_node(node, "collected", "is still resyncing".to_owned()));
             }
         }
     }
     if world.plan().nodes > 1 && world.tally().of(ROUND_OPENING).messages == 0 {
-        return Err(Fault::anywhere("quiet", "nobody opens rounds any more".to_owned()));
+        return Err(Fault::without_node("quiet", "nobody opens rounds any more".to_owned()));
     }
     Ok(())
 }

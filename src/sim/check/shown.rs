@@ -2,7 +2,7 @@
 //!
 //! After every simulation step that may have changed a key, the node's version is compared with its previous one, and
 //! with that of the `Oracle` (the reference model). Three checkers use that read:
-//! - `shown`: the version is exactly the greatest write that reached the node, unless the node has collected a delete.
+//! - `shown_write`: the version is exactly the greatest write that reached the node, unless the node has collected a delete.
 //! - `order`: its stamp only increases. An undone delete is reported with its own failure text.
 //! - `invented`: its value is the one that was written with this stamp.
 
@@ -58,15 +58,15 @@ impl VisibilityChecker {
             // stamp of such a key may then go down.
             let lower_bound = before.filter(|_| !is_collected && !oracle.may_have_survivor(name));
             check_monotonic(lower_bound, current)
-                .map_err(|what| Fault::at(node, "order", format!("{name}: {what}")))?;
-            let Some((write, cell)) = oracle.shown(node, key) else { continue };
+                .map_err(|what| Fault::at_node(node, "order", format!("{name}: {what}")))?;
+            let Some((write, cell)) = oracle.shown_write(node, key) else { continue };
             match current {
                 Some((stamp, _)) if stamp == write.stamp => {}
                 None if oracle.is_collected(shard, key, write.stamp) => continue,
                 _ => {
                     let (current, expected) = (current.map(|(stamp, _)| stamp), write.stamp);
                     let text = format!("{name} shows {current:?}, where {expected} has reached it");
-                    return Err(Fault::at(node, "shown", text));
+                    return Err(Fault::at_node(node, "shown", text));
                 }
             }
             // Read at wall time 0, at which no key has expired.
@@ -74,7 +74,7 @@ impl VisibilityChecker {
             let content = content.unwrap_or(Content::Tombstone);
             if content != cell.content {
                 let text = format!("{name} shows {content:?}, written {:?}", cell.content);
-                return Err(Fault::at(node, "invented", text));
+                return Err(Fault::at_node(node, "invented", text));
             }
         }
         Ok(())

@@ -42,7 +42,7 @@ impl VectorChecker {
         }
         if !current.covers(before) {
             let gone = before.minus(current);
-            return Err(Fault::at(node, "vector", format!("no longer claims {gone:?}")));
+            return Err(Fault::at_node(node, "vector", format!("no longer claims {gone:?}")));
         }
         let reader = shard.reader();
         for (origin, ranges) in current.minus(before) {
@@ -54,15 +54,15 @@ impl VectorChecker {
                 }
                 let Some((stamp, cell)) = oracle.cell_with_dot(dot) else {
                     let text = format!("claims {dot}, which nobody wrote");
-                    return Err(Fault::at(node, "vector", text));
+                    return Err(Fault::at_node(node, "vector", text));
                 };
-                let key = oracle.key(cell.key);
+                let key = oracle.key(cell.key_number);
                 let shown = reader.stamp(key).map(|(stamp, _)| stamp);
                 if shown.is_none_or(|shown| shown < stamp)
-                    && !oracle.is_collected(shard, cell.key, stamp)
+                    && !oracle.is_collected(shard, cell.key_number, stamp)
                 {
                     let text = format!("claims {dot} ({stamp}), but {key} has {shown:?}");
-                    return Err(Fault::at(node, "vector", text));
+                    return Err(Fault::at_node(node, "vector", text));
                 }
             }
         }

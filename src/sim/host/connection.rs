@@ -8,16 +8,16 @@ use crate::protocol::boundary::Reply;
 use crate::protocol::cluster::outbound::Outbound;
 use crate::protocol::command::task::Task;
 use crate::protocol::operation::Moment;
-use crate::protocol::order::{self, Access, InFlightTasks, Path, Place};
+use crate::protocol::order::{self, Access, ExecutionSite, InFlightTasks, Path};
 use crate::protocol::strong::event::Submission;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::defect::Defect;
-use crate::sim::requests::{Command, Prepared};
+use crate::sim::requests::{Command, PreparedCommand};
 
 /// A pipeline that is partly submitted.
 pub(super) struct Connection {
     /// The tokens of the submitted commands that have no reply yet.
-    awaited: BTreeSet<Token>,
+    awaited_tokens: BTreeSet<Token>,
     /// The commands that are submitted once all those replies have arrived.
     unsent: VecDeque<(Token, Command)>,
 }
@@ -25,7 +25,7 @@ pub(super) struct Connection {
 impl HostContext<'_> {
     /// Submits one client's pipeline.
     pub(in crate::sim) fn submit(&mut self, mut pipeline: Vec<(Token, Command)>) {
-        if self.setup.has(Defect::ReversesPipelines) {
+        if self.setup.has_defect(Defect::ReversesPipelines) {
             pipeline.reverse();
         }
         // A single command on an unpartitioned node has no order to keep.
@@ -40,7 +40,7 @@ impl HostContext<'_> {
     /// submits that connection's next commands.
     pub(super) fn resume_connection(&mut self, token: Token) {
         let is_last_awaited =
-            |it: &mut Connection| it.awaited.remove(&token) && it.awaited.is_empty();
+            |it: &mut Connection| it.awaited_tokens.remove(&token) && it.awaited_tokens.is_empty();
         if let Some(index) = self.host.connections.iter_mut().position(is_last_awaited) {
             let connection = self.host.connections.remove(index);
             self.submit_run(connection.unsent);
@@ -56,8 +56,8 @@ impl HostContext<'_> {
                 // To exercise that path, submit some reads as if they followed a write of their client, which sends
                 // them through the log. The token's low bits are the request's index in its pipeline, so this picks the
                 // indexes 0, 4, 8 and so on.
-                let in_order = self.setup.orders_some_reads && token.0.is_multiple_of(4);
-                self.execute(token, &task, in_order);
+                let is_behind_write = self.setup.logs_some_reads && token.0.is_multiple_of(4);
+                self.execute(token, &task, is_behind_write);
             }
             None => {
                 // The home replica is the last in the list.
@@ -77,37 +77,39 @@ impl HostContext<'_> {
 
     /// Submits the leading commands that may be in flight together (a *run*). The rest wait for the replies to those.
     fn submit_run(&mut self, mut unsent: VecDeque<(Token, Command)>) {
-        let (mut in_flight, mut awaited) = (InFlightTasks::default(), BTreeSet::new());
+        let (mut in_flight, mut awaited_tokens) = (InFlightTasks::default(), BTreeSet::new());
         let mut outbound = Outbound::default();
         while let Some((token, command)) = unsent.front() {
             let (token, prepared) = (*token, self.prepare(*token, command));
             let wall = self.setup.wall(self.host.node_index, self.now);
             let task = prepared.as_ref().and_then(|prepared| prepared.task(wall));
             let task = task.expect("the simulator's own clients send valid commands");
-            let place = match (&self.host.partition, self.host.home()) {
+            let site = match (&self.host.partition, self.host.home()) {
                 (None, Some(home)) => home.service().into(),
-                _ => Place::Remote,
+                _ => ExecutionSite::Remote,
             };
             let access = Access::of(&task);
             // These clients never accept stale reads. All commands of this call count as submitted under one lock of
             // the shard.
             let (accepts_stale, lock_id) = (false, 0);
-            let path = order::path(access, accepts_stale, place);
-            let Some(with_this_task) = in_flight.admit(access, path, lock_id) else { break };
+            let path = order::path(access, accepts_stale, site);
+            let Some(in_flight_with_task) = in_flight.admit(access, path, lock_id) else { break };
             let is_pending = match path {
-                // `route` may execute the task directly at this node's own replica, but only if no earlier task is in
+                // `execute_or_route` may execute the task directly at this node's own replica, but only if no earlier task is in
                 // flight.
-                Path::Route => self.route(token, &task, in_flight.is_empty(), &mut outbound),
-                _ => self.execute(token, &task, with_this_task.is_writing()),
+                Path::Route => {
+                    self.execute_or_route(token, &task, in_flight.is_empty(), &mut outbound)
+                }
+                _ => self.execute(token, &task, in_flight_with_task.began_with_write()),
             };
             if is_pending {
-                in_flight = with_this_task;
-                awaited.insert(token);
+                in_flight = in_flight_with_task;
+                awaited_tokens.insert(token);
             }
             unsent.pop_front();
         }
         if !unsent.is_empty() {
-            self.host.connections.push(Connection { awaited, unsent });
+            self.host.connections.push(Connection { awaited_tokens, unsent });
         }
         match self.host.partition {
             Some(_) => self.send_batches(outbound),
@@ -117,15 +119,15 @@ impl HostContext<'_> {
 
     /// Chooses whether to send a command directly, as a script or as a transaction, and records how to decode its
     /// reply.
-    fn prepare(&mut self, token: Token, command: &Command) -> Option<Prepared> {
+    fn prepare(&mut self, token: Token, command: &Command) -> Option<PreparedCommand> {
         let prepared = command.prepare(self.setup, &mut self.host.rng)?;
         self.host.pending_commands.insert(token, prepared.reply_format);
         Some(prepared)
     }
 
-    /// Submits a task to the home replica. With `in_order`, a read goes through the log, behind the writes before it.
+    /// Submits a task to the home replica. With `is_behind_write`, a read goes through the log, behind the writes before it.
     /// Returns whether the outcome comes later.
-    fn execute(&mut self, token: Token, task: &Task<'_>, in_order: bool) -> bool {
+    fn execute(&mut self, token: Token, task: &Task<'_>, is_behind_write: bool) -> bool {
         let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else {
             return false;
         };
@@ -136,10 +138,10 @@ impl HostContext<'_> {
         // `dice` seeds the command's random choices.
         let moment =
             Moment { wall: self.setup.wall(self.host.node_index, self.now), dice: token.0 };
-        let submission = Submission { in_order, ..Submission::new(token, task, moment) };
+        let submission = Submission { is_behind_write, ..Submission::new(token, task, moment) };
         let Some(outcome) = shard.submit(self.now, submission, output) else { return true };
         // Queue the immediate outcome like a later one, so that `process_output` delivers both kinds.
-        shard.answered().push((token, outcome));
+        shard.completed_outcomes().push((token, outcome));
         false
     }
 }

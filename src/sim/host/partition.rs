@@ -27,7 +27,7 @@ use crate::protocol::cluster::layout::{CONTROL, Layout};
 use crate::protocol::cluster::message::{Message, Outgoing};
 use crate::protocol::cluster::outbound::{CallWaiter, Outbound};
 use crate::protocol::cluster::replica::{Event, ReplicaDisposition};
-use crate::protocol::cluster::route::{Route, Routed};
+use crate::protocol::cluster::route::{Route, RouteOutput};
 use crate::protocol::cluster::table::{Proposal, StoredTable, Table};
 use crate::protocol::cluster::template::Template;
 use crate::protocol::id::{NodeId, ShardId};
@@ -45,13 +45,13 @@ pub(super) struct Partition {
     /// Decides what each pass does.
     agent: NodeAgent,
     /// When the next pass is due.
-    pub(super) pass_at: Option<Time>,
+    pub(super) next_pass_at: Option<Time>,
     last_pass_at: Time,
     /// The agent's proposed change of the table that has no outcome yet, with the token of that outcome.
     proposal: Option<(Token, Proposal)>,
     last_proposal_token: u64,
     /// The placement table that the routes follow, as it was read from the control shard.
-    stored: Arc<StoredTable>,
+    stored_table: Arc<StoredTable>,
     /// The peers that have a link, with their round trips.
     pub(super) links: BTreeMap<NodeId, Duration>,
     /// A shard's route is created at its first use, which keeps large clusters small in memory.
@@ -63,15 +63,18 @@ pub(super) struct Partition {
 }
 
 /// A placement event for the checkers: a node has adopted a table or deleted a replica.
-pub(in crate::sim) enum Report {
+pub(in crate::sim) enum PlacementReport {
     Table(Arc<StoredTable>),
     Deleted(Box<Shard>),
 }
 
 impl Host {
     /// Returns the placement table that this node follows. It is empty in an unpartitioned cluster.
-    pub(in crate::sim) fn stored(&self) -> Arc<StoredTable> {
-        self.partition.as_ref().map(|partition| Arc::clone(&partition.stored)).unwrap_or_default()
+    pub(in crate::sim) fn stored_table(&self) -> Arc<StoredTable> {
+        self.partition
+            .as_ref()
+            .map(|partition| Arc::clone(&partition.stored_table))
+            .unwrap_or_default()
     }
 
     pub(in crate::sim) fn is_linked(&self, peer: NodeId) -> bool {
@@ -81,12 +84,12 @@ impl Host {
 
 impl HostContext<'_> {
     /// Tries once to commit an operator's edit of the placement table, by compare-and-set. The outcome is ignored.
-    pub(in crate::sim) fn edit(&mut self, edit: impl FnOnce(&mut Table)) {
+    pub(in crate::sim) fn edit(&mut self, edit_table: impl FnOnce(&mut Table)) {
         let Some(stored) = self.host.shard(CONTROL).and_then(StoredTable::read) else { return };
         let mut draft = stored.table.clone();
-        edit(&mut draft);
-        if draft != stored.table && !self.setup.has(Defect::DropsEdits) {
-            self.propose(&stored.replace(draft));
+        edit_table(&mut draft);
+        if draft != stored.table && !self.setup.has_defect(Defect::DropsEdits) {
+            self.propose(&stored.propose(draft));
         }
     }
 
@@ -98,7 +101,7 @@ impl HostContext<'_> {
     }
 
     pub(super) fn new_partition(&mut self, layout: Layout) -> Partition {
-        let (me, seed) = (id_of(self.host.node_index), self.host.rng.u64(..));
+        let (node_id, seed) = (id_of(self.host.node_index), self.host.rng.u64(..));
         Partition {
             layout,
             template: Template::new(
@@ -107,12 +110,12 @@ impl HostContext<'_> {
                 self.setup.clock,
                 self.supported_levels(),
             ),
-            agent: NodeAgent::new(me, layout, self.setup.consistency_flag, seed),
-            pass_at: Some(self.now),
+            agent: NodeAgent::new(node_id, layout, self.setup.consistency_flag, seed),
+            next_pass_at: Some(self.now),
             last_pass_at: self.now,
             proposal: None,
             last_proposal_token: 0,
-            stored: Arc::default(),
+            stored_table: Arc::default(),
             links: BTreeMap::new(),
             routes: BTreeMap::new(),
             ticket_settings: None,
@@ -125,25 +128,27 @@ impl HostContext<'_> {
         let (now, setup) = (self.now, self.setup);
         let Host { partition: Some(partition), replicas, .. } = &mut *self.host else { return };
         let current_pass = match (&setup.fixed_table, replicas.last()) {
-            (Some(stored), _) => partition.agent.begin_with_table(now, Arc::clone(stored)),
-            (None, Some(control)) => partition.agent.begin(now, &control.shard),
+            (Some(stored), _) => partition.agent.begin_pass_with_table(now, Arc::clone(stored)),
+            (None, Some(control)) => partition.agent.begin_pass(now, &control.shard),
             (None, None) => return,
         };
         let draft = host::follow_table(self, current_pass);
-        self.partition().ticket_settings = draft.tickets();
-        let (held_shards, has_control_shard) = (self.replica_shards(), setup.fixed_table.is_none());
+        self.partition().ticket_settings = draft.ticket_settings();
+        let (replica_shards, has_control_shard) =
+            (self.replica_shards(), setup.fixed_table.is_none());
         if has_control_shard
-            && let Some(proposal) = self.partition().agent.propose(now, draft, &held_shards)
+            && let Some(proposal) = self.partition().agent.propose(now, draft, &replica_shards)
         {
             let token = self.propose(&proposal);
             self.partition().proposal = Some((token, proposal));
         }
         let has_waiting_requests = host::tick_routes(self);
         let partition = self.partition();
-        let next_pass_at = now + partition.agent.interval(has_waiting_requests);
+        let next_pass_at = now + partition.agent.pass_interval(has_waiting_requests);
         partition.last_pass_at = now;
         // A fixed table never changes, so further passes are needed only while requests wait for a replica.
-        partition.pass_at = (has_control_shard || has_waiting_requests).then_some(next_pass_at);
+        partition.next_pass_at =
+            (has_control_shard || has_waiting_requests).then_some(next_pass_at);
     }
 
     /// Handles the control shard's outcome for the agent's proposal. Ignores the outcome of any other proposal.
@@ -166,25 +171,26 @@ impl HostContext<'_> {
         let partition = self.partition();
         partition.links.remove(&peer);
         partition.links.extend(round_trip.map(|round_trip| (peer, round_trip)));
-        let (stored, links) = (Arc::clone(&partition.stored), partition.links.clone());
+        let (stored, links) = (Arc::clone(&partition.stored_table), partition.links.clone());
         host::on_link_change(self, &stored.table, &links, peer);
     }
 
-    /// Executes a task directly at the node's own replica, if `may_bypass` and that replica allow it. Otherwise adds
-    /// the task to `outbound`, for `send_batches`. `may_bypass` must be false while the client has earlier tasks in
+    /// Executes a task directly at the node's own replica, if `may_bypass_route` and that replica allow it. Otherwise adds
+    /// the task to `outbound`, for `send_batches`. `may_bypass_route` must be false while the client has earlier tasks in
     /// flight, which this one could overtake.
     ///
     /// Returns whether the task's reply comes later.
-    pub(super) fn route(
+    pub(super) fn execute_or_route(
         &mut self,
         token: Token,
         task: &Task<'_>,
-        may_bypass: bool,
+        may_bypass_route: bool,
         outbound: &mut Outbound,
     ) -> bool {
-        let (seed, accepts_stale) = (self.host.rng.u64(..), self.setup.has(Defect::ReadsLocally));
+        let (seed, accepts_stale) =
+            (self.host.rng.u64(..), self.setup.has_defect(Defect::ReadsLocally));
         let parts = split::split(self.partition().layout, task, seed);
-        if may_bypass
+        if may_bypass_route
             && let Split::One(shard) = parts
             && self.execute_directly(shard, token, task, seed)
         {
@@ -217,7 +223,7 @@ impl HostContext<'_> {
         if outgoing.to == id_of(self.host.node_index) {
             host::receive(self, outgoing.to, shard, outgoing.message)
         } else {
-            self.effects.routed.push((shard, outgoing))
+            self.effects.routed_messages.push((shard, outgoing))
         }
     }
 
@@ -234,8 +240,8 @@ impl HostContext<'_> {
         self.with_route(shard, |route, _| is_local = route.is_local(now));
         let wall = self.setup.wall(self.host.node_index, now);
         let Some(replica) = self.host.replica(shard).filter(|_| is_local) else { return false };
-        let serves_directly =
-            replica.with_agent(now, self.setup, |agent, step| agent.serves_directly(step.shard));
+        let serves_directly = replica
+            .with_agent(now, self.setup, |agent, context| agent.serves_directly(context.shard));
         if serves_directly != Some(true) {
             return false;
         }
@@ -248,9 +254,9 @@ impl HostContext<'_> {
             replica.shard.submit(now, Submission::new(token, &task, moment), &mut replica.output);
         let written = outcome.as_ref().and_then(Outcome::last_write);
         // Put an immediate outcome with the queued ones, so that `process_output` delivers both kinds.
-        replica.shard.answered().extend(outcome.map(|outcome| (token, outcome)));
+        replica.shard.completed_outcomes().extend(outcome.map(|outcome| (token, outcome)));
         if let Some(written) = written {
-            self.with_route(shard, |route, _| route.wrote_directly(now, written));
+            self.with_route(shard, |route, _| route.record_direct_write(now, written));
         }
         self.process_output(shard);
         true
@@ -275,7 +281,7 @@ impl HostContext<'_> {
                 Submission::new(token, &task, moment),
                 &mut control.output,
             );
-            control.shard.answered().extend(outcome.map(|outcome| (token, outcome)));
+            control.shard.completed_outcomes().extend(outcome.map(|outcome| (token, outcome)));
         }
         self.process_output(CONTROL);
         token
@@ -286,7 +292,7 @@ impl HostContext<'_> {
         let Some(replica) = self.host.replica(shard) else { return };
         // Let the shard delay its pushes (`comes_back`) only if the event is a batch of clients' requests.
         replica.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
-        replica.with_agent(self.now, self.setup, |agent, step| agent.handle(step, event));
+        replica.with_agent(self.now, self.setup, |agent, context| agent.handle(context, event));
         self.process_output(shard);
     }
 }
@@ -309,23 +315,23 @@ impl host::Host for HostContext<'_> {
 
     fn reconcile(&mut self, shard: ShardId, draft: &mut Draft) -> Option<ReplicaDisposition> {
         let replica = self.host.replica(shard)?;
-        if self.setup.has(Defect::DiscardsOrphans) {
+        if self.setup.has_defect(Defect::DiscardsOrphans) {
             let count = replica.shard.orphans().count();
             replica.shard.dismiss_orphans(count, &mut replica.output);
         }
-        let disposition =
-            replica.with_agent(self.now, self.setup, |agent, step| agent.reconcile(step, draft));
+        let disposition = replica
+            .with_agent(self.now, self.setup, |agent, context| agent.reconcile(context, draft));
         self.process_output(shard);
-        disposition.filter(|_| !self.setup.has(Defect::KeepsReplicas))
+        disposition.filter(|_| !self.setup.has_defect(Defect::KeepsReplicas))
     }
 
     fn delete(&mut self, shard: ShardId) {
         let Ok(index) = self.host.replica_index(shard) else { return };
-        let (replica, durable) = (self.host.replicas.remove(index), self.disk.durable());
+        let (replica, durable) = (self.host.replicas.remove(index), self.disk.durable_end());
         self.disk.delete(shard);
         // Drop the replica's replies and messages that still wait for a sync of the journal.
         self.host.deferred.retain(|(position, owner, _)| *owner != shard || *position <= durable);
-        self.effects.reports.push(Report::Deleted(Box::new(replica.shard)));
+        self.effects.placement_reports.push(PlacementReport::Deleted(Box::new(replica.shard)));
     }
 
     fn deliver(&mut self, shard: ShardId, mut event: Event) -> Option<Event> {
@@ -333,9 +339,9 @@ impl host::Host for HostContext<'_> {
             return Some(event);
         }
         if let Event::Message(from, Message::Batch(batch)) = &mut event {
-            if self.setup.has(Defect::IgnoresEarlierWrites) {
+            if self.setup.has_defect(Defect::IgnoresEarlierWrites) {
                 batch.after.clear();
-            } else if self.setup.has(Defect::RepeatsBatches) && self.host.rng.u8(..) == 0 {
+            } else if self.setup.has_defect(Defect::RepeatsBatches) && self.host.rng.u8(..) == 0 {
                 self.notify_agent(shard, Event::Message(*from, Message::Batch(batch.clone())));
             }
         }
@@ -344,10 +350,10 @@ impl host::Host for HostContext<'_> {
     }
 
     fn publish(&mut self, stored: Arc<StoredTable>) {
-        self.partition().stored = Arc::clone(&stored);
+        self.partition().stored_table = Arc::clone(&stored);
         let links = self.partition().links.clone();
         host::update_routes(self, &stored.table, &links);
-        self.effects.reports.push(Report::Table(stored));
+        self.effects.placement_reports.push(PlacementReport::Table(stored));
     }
 
     fn routed(&self) -> Vec<ShardId> {
@@ -357,19 +363,19 @@ impl host::Host for HostContext<'_> {
     fn with_route(
         &mut self,
         shard: ShardId,
-        change: impl FnOnce(&mut Route<CallWaiter>, &mut Routed<CallWaiter>),
+        change: impl FnOnce(&mut Route<CallWaiter>, &mut RouteOutput<CallWaiter>),
     ) {
         let Host { partition: Some(partition), rng, node_index, transfers, .. } = &mut *self.host
         else {
             return;
         };
-        let (Partition { routes, stored, links, ticket_settings, .. }, now) =
+        let (Partition { routes, stored_table: stored, links, ticket_settings, .. }, now) =
             (&mut **partition, self.now);
-        let mut out = Routed::default();
+        let mut out = RouteOutput::default();
         let route = routes.entry(shard).or_insert_with(|| {
             let mut route = Route::new(id_of(*node_index), shard, rng.u32(..), transfers);
             if let Some((incarnation, level)) = *ticket_settings {
-                route.use_tickets(incarnation, level);
+                route.enable_tickets(incarnation, level);
             }
             route.update(
                 now,
@@ -380,10 +386,12 @@ impl host::Host for HostContext<'_> {
             route
         });
         change(route, &mut out);
-        out.send.into_iter().for_each(|outgoing| self.send(outgoing.to, shard, outgoing.message));
+        out.messages
+            .into_iter()
+            .for_each(|outgoing| self.send(outgoing.to, shard, outgoing.message));
         // A multi-shard task is complete only when its last part has been answered.
         let completed =
-            out.replies.into_iter().filter_map(|(waiter, outcome)| waiter.complete(outcome));
+            out.outcomes.into_iter().filter_map(|(waiter, outcome)| waiter.complete(outcome));
         for (token, outcome) in completed {
             self.queue_reply(0, shard, token, outcome.into());
         }
@@ -397,6 +405,6 @@ impl host::Host for HostContext<'_> {
 
     fn request_pass(&mut self) {
         let (now, partition) = (self.now, self.partition());
-        partition.pass_at = Some(now.max(partition.last_pass_at + PASS_INTERVAL_MIN));
+        partition.next_pass_at = Some(now.max(partition.last_pass_at + PASS_INTERVAL_MIN));
     }
 }

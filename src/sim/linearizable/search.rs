@@ -67,7 +67,7 @@ struct Search<'a> {
     /// The unknown operations, grouped by action. Each group is sorted by invocation time.
     unknown_groups: Vec<Vec<&'a Operation>>,
     /// A number for each value seen, for use in `state_key`.
-    values: BTreeMap<Value, usize>,
+    value_numbers: BTreeMap<Value, usize>,
 }
 
 /// Checks the operations of one key.
@@ -85,7 +85,7 @@ pub(super) fn check(operations: &[&Operation], budget: Budget) -> Verdict {
             None => unknown_groups.push(vec![operation]),
         }
     }
-    Search { answered, unknown_groups, values: BTreeMap::new() }.run(budget)
+    Search { answered, unknown_groups, value_numbers: BTreeMap::new() }.run(budget)
 }
 
 impl<'a> Search<'a> {
@@ -203,8 +203,8 @@ impl<'a> Search<'a> {
 
     /// Encodes all that determines the rest of the search, so that equal states are visited once.
     fn state_key(&mut self, attempt: &Attempt) -> Vec<usize> {
-        let next_number = self.values.len();
-        let value = *self.values.entry(attempt.value.clone()).or_insert(next_number);
+        let next_number = self.value_numbers.len();
+        let value = *self.value_numbers.entry(attempt.value.clone()).or_insert(next_number);
         let mut state_key =
             vec![attempt.placed_prefix, value, usize::from(attempt.ends_with_unknown)];
         state_key.push(attempt.placed_beyond_prefix.len());
@@ -219,21 +219,21 @@ impl<'a> Search<'a> {
             None => "nothing".to_owned(),
         };
         let mut evidence = Vec::new();
-        if let Some(number) = longest.changed_by {
+        if let Some(operation_index) = longest.changed_by {
             let last_unknown = || {
-                let group = number - self.answered.len();
+                let group = operation_index - self.answered.len();
                 self.unknown_groups[group][longest.placed_unknown[&group] - 1]
             };
-            evidence.push(self.answered.get(number).copied().unwrap_or_else(last_unknown));
+            evidence.push(self.answered.get(operation_index).copied().unwrap_or_else(last_unknown));
         }
         evidence.extend(self.candidates(longest).into_iter().map(|index| self.answered[index]));
-        let why = format!(
+        let reason = format!(
             "of {} answered operations {} can be put in order at most; then the key holds {value_text}, \
              and none of those that must come next has the right answer",
             self.answered.len(),
             longest.placed_count(),
         );
-        Verdict::violated(why, &evidence)
+        Verdict::violated(reason, &evidence)
     }
 }
 

@@ -42,8 +42,8 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
         // Only two changes must not share a witness.
         let [(one, false, first), (other, false, second)] = pair else { continue };
         if one == other {
-            let why = format!("two changes claim the same place, {one}");
-            return Some(Verdict::violated(why, &[first, second]));
+            let reason = format!("two changes claim the same place, {one}");
+            return Some(Verdict::violated(reason, &[first, second]));
         }
     }
     unknown.retain(|it| it.action != Action::Read);
@@ -90,13 +90,13 @@ impl<'a> Replay<'a> {
     /// Replays the answered operations in the given order. Returns `None` if the result is ambiguous.
     fn run<W>(mut self, answered: &[(W, bool, &'a Operation)]) -> Option<Verdict> {
         for (_, _, operation) in answered {
-            let (mut next, mut answer) = model::apply(&self.value, &operation.action);
+            let (mut new_value, mut answer) = model::apply(&self.value, &operation.action);
             if Some(&answer) != operation.answer() {
                 match self.explain(operation) {
                     Explanation::Found { indexes, is_ambiguous } => {
                         self.is_ambiguous |= is_ambiguous;
                         self.apply_unknown(indexes);
-                        (next, answer) = model::apply(&self.value, &operation.action);
+                        (new_value, answer) = model::apply(&self.value, &operation.action);
                         assert_eq!(Some(&answer), operation.answer(), "it was explained");
                     }
                     Explanation::TooMany => return None,
@@ -109,13 +109,13 @@ impl<'a> Replay<'a> {
             if let Some(last_sent) = self.last_sent
                 && operation.latest_effect_time() < last_sent.asked
             {
-                let why = "an operation claims a place after one that was asked only after the \
+                let reason = "an operation claims a place after one that was asked only after the \
                            first had been answered";
-                let verdict = Verdict::violated(why.to_owned(), &[operation, last_sent]);
+                let verdict = Verdict::violated(reason.to_owned(), &[operation, last_sent]);
                 return (!self.is_ambiguous).then_some(verdict);
             }
             self.update_last_sent(operation);
-            if let Some(value) = next {
+            if let Some(value) = new_value {
                 self.value = value;
                 self.changed_by = Some(operation);
             }
@@ -149,16 +149,16 @@ impl<'a> Replay<'a> {
     fn explain(&self, operation: &Operation) -> Explanation {
         let deadline = operation.latest_effect_time();
         // All sequences of one length, each with the value after it.
-        let mut level: Vec<(Value, Vec<usize>)> = vec![(self.value.clone(), Vec::new())];
-        let mut tried = 0;
-        while !level.is_empty() {
-            let mut next = Vec::new();
+        let mut sequences: Vec<(Value, Vec<usize>)> = vec![(self.value.clone(), Vec::new())];
+        let mut tried_count = 0;
+        while !sequences.is_empty() {
+            let mut longer_sequences = Vec::new();
             let mut found: Option<Vec<usize>> = None;
-            let mut explanations = 0;
-            for (value, used) in &level {
+            let mut explanation_count = 0;
+            for (value, used) in &sequences {
                 for index in self.candidates(used, deadline) {
-                    tried += 1;
-                    if tried > COMBINATIONS_MAX {
+                    tried_count += 1;
+                    if tried_count > COMBINATIONS_MAX {
                         return Explanation::TooMany;
                     }
                     let (Some(value), _) = model::apply(value, &self.unknown[index].action) else {
@@ -167,17 +167,17 @@ impl<'a> Replay<'a> {
                     let used: Vec<usize> = used.iter().copied().chain([index]).collect();
                     let (_, answer) = model::apply(&value, &operation.action);
                     if Some(&answer) == operation.answer() {
-                        explanations += 1;
+                        explanation_count += 1;
                         found.get_or_insert(used);
                     } else {
-                        next.push((value, used));
+                        longer_sequences.push((value, used));
                     }
                 }
             }
             if let Some(indexes) = found {
-                return Explanation::Found { indexes, is_ambiguous: explanations > 1 };
+                return Explanation::Found { indexes, is_ambiguous: explanation_count > 1 };
             }
-            level = next;
+            sequences = longer_sequences;
         }
         Explanation::None
     }
@@ -201,10 +201,12 @@ impl<'a> Replay<'a> {
     }
 
     fn wrong_answer_violation(&self, operation: &Operation, answer: &Answer) -> Verdict {
-        let claimed = operation.witness().map(|witness| witness.to_string()).unwrap_or_default();
-        let why =
-            format!("at {claimed}, where an operation claims to stand, the answer is {answer}");
-        let named: Vec<&Operation> = self.changed_by.into_iter().chain([operation]).collect();
-        Verdict::violated(why, &named)
+        let witness_text =
+            operation.witness().map(|witness| witness.to_string()).unwrap_or_default();
+        let reason = format!(
+            "at {witness_text}, where an operation claims to stand, the answer is {answer}"
+        );
+        let evidence: Vec<&Operation> = self.changed_by.into_iter().chain([operation]).collect();
+        Verdict::violated(reason, &evidence)
     }
 }

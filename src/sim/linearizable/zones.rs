@@ -1,12 +1,12 @@
 //! Checks linearizability by the zone algorithm, for a key that has only reads and writes of unique values.
 //!
 //! A write and the reads of its value are a *cluster* (not one of nodes). A cluster's operations are contiguous in any
-//! valid order, so the question is whether the clusters can be ordered. Let `first` be the earliest answer in a cluster
-//! and `last` the latest invocation. Cluster A must precede B if some operation of A was answered before some operation
+//! valid order, so the question is whether the clusters can be ordered. Let `first_answer` be the earliest answer in a cluster
+//! and `last_invocation` the latest invocation. Cluster A must precede B if some operation of A was answered before some operation
 //! of B was sent: if first(A) < last(B). An order exists exactly if no two clusters must precede each other, and no
 //! read was answered before its write was sent. (Any longer cycle implies a cycle of two.)
 //!
-//! A cluster's *zone* is the interval between `first` and `last`. If first < last, it is a *forward* zone, throughout
+//! A cluster's *zone* is the interval between `first_answer` and `last_invocation`. If first < last, it is a *forward* zone, throughout
 //! which the key has that value. Otherwise it is a *backward* zone, and the value need only exist at one instant in it.
 //! Two clusters conflict exactly if two forward zones overlap, or a backward zone lies within a forward one. Sorting
 //! therefore suffices: disjoint forward zones form a sequence, and a backward zone can lie only within the last one
@@ -39,9 +39,9 @@ pub(super) enum ValueSource<'a> {
 struct ValueCluster<'a> {
     source: ValueSource<'a>,
     /// The time of the earliest answer, and its operation. `None` for the initial state.
-    first: Option<(Time, Option<&'a Operation>)>,
+    first_answer: Option<(Time, Option<&'a Operation>)>,
     /// The time of the latest invocation, and its operation.
-    last: (Time, Option<&'a Operation>),
+    last_invocation: (Time, Option<&'a Operation>),
     /// Whether any read returned the value.
     was_read: bool,
 }
@@ -76,32 +76,32 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     for read in operations {
         let Some(Answer::Value(value)) = read.answer() else { continue };
         let Some(cluster) = clusters.get_mut(&value.as_deref()) else {
-            let why = "a value was read that nobody had asked to write".to_owned();
-            return Some(Verdict::violated(why, &[read]));
+            let reason = "a value was read that nobody had asked to write".to_owned();
+            return Some(Verdict::violated(reason, &[read]));
         };
         if let ValueSource::Write(write) = cluster.source
             && read.latest_effect_time() < write.asked
         {
-            let why = "a value was read before anybody asked to write it".to_owned();
-            return Some(Verdict::violated(why, &[read, write]));
+            let reason = "a value was read before anybody asked to write it".to_owned();
+            return Some(Verdict::violated(reason, &[read, write]));
         }
         cluster.add_read(read);
     }
     let zones = clusters.into_values().filter(ValueCluster::took_effect);
     let (mut forward, backward): (Vec<_>, Vec<_>) = zones.partition(ValueCluster::is_forward);
-    forward.sort_by_key(ValueCluster::first_time);
+    forward.sort_by_key(ValueCluster::first_answer_at);
     for pair in forward.windows(2) {
         // Two forward zones overlap.
-        if pair[1].first_time() < Some(pair[0].last_time()) {
+        if pair[1].first_answer_at() < Some(pair[0].last_invocation_at()) {
             return Some(conflict(&pair[0], &pair[1]));
         }
     }
     for zone in backward {
         // A backward zone conflicts with a forward zone that contains it.
-        let earlier_count =
-            forward.partition_point(|other| other.first_time() < Some(zone.last_time()));
+        let earlier_count = forward
+            .partition_point(|other| other.first_answer_at() < Some(zone.last_invocation_at()));
         if let Some(other) = earlier_count.checked_sub(1).map(|index| &forward[index])
-            && zone.first_time() < Some(other.last_time())
+            && zone.first_answer_at() < Some(other.last_invocation_at())
         {
             return Some(conflict(other, &zone));
         }
@@ -113,13 +113,16 @@ impl<'a> ValueCluster<'a> {
     fn new(source: ValueSource<'a>) -> Self {
         match source {
             // The initial state precedes `Time::START`, so it must not count as answered at that time.
-            ValueSource::Start => {
-                Self { source, first: None, last: (Time::START, None), was_read: false }
-            }
+            ValueSource::Start => Self {
+                source,
+                first_answer: None,
+                last_invocation: (Time::START, None),
+                was_read: false,
+            },
             ValueSource::Write(write) => Self {
                 source,
-                first: Some((write.latest_effect_time(), Some(write))),
-                last: (write.asked, Some(write)),
+                first_answer: Some((write.latest_effect_time(), Some(write))),
+                last_invocation: (write.asked, Some(write)),
                 was_read: false,
             },
         }
@@ -128,22 +131,22 @@ impl<'a> ValueCluster<'a> {
     fn add_read(&mut self, read: &'a Operation) {
         self.was_read = true;
         let answered_at = read.latest_effect_time();
-        if self.first_time().is_some_and(|first| answered_at < first) {
-            self.first = Some((answered_at, Some(read)));
+        if self.first_answer_at().is_some_and(|first| answered_at < first) {
+            self.first_answer = Some((answered_at, Some(read)));
         }
-        if read.asked >= self.last_time() {
-            self.last = (read.asked, Some(read));
+        if read.asked >= self.last_invocation_at() {
+            self.last_invocation = (read.asked, Some(read));
         }
     }
 
     /// Returns the time of the earliest answer. For the initial state it is `None`, which sorts before every time.
-    fn first_time(&self) -> Option<Time> {
-        self.first.map(|(at, _)| at)
+    fn first_answer_at(&self) -> Option<Time> {
+        self.first_answer.map(|(at, _)| at)
     }
 
     /// Returns the time of the latest invocation.
-    fn last_time(&self) -> Time {
-        self.last.0
+    fn last_invocation_at(&self) -> Time {
+        self.last_invocation.0
     }
 
     /// Whether the cluster must appear in the order, because its write was answered or its value was read.
@@ -155,7 +158,7 @@ impl<'a> ValueCluster<'a> {
     }
 
     fn is_forward(&self) -> bool {
-        self.first_time() < Some(self.last_time())
+        self.first_answer_at() < Some(self.last_invocation_at())
     }
 
     /// Returns the cluster's write and the operations that bound its zone.
@@ -164,8 +167,8 @@ impl<'a> ValueCluster<'a> {
             ValueSource::Start => None,
             ValueSource::Write(write) => Some(write),
         };
-        let first = self.first.and_then(|(_, operation)| operation);
-        let (_, last) = self.last;
+        let first = self.first_answer.and_then(|(_, operation)| operation);
+        let (_, last) = self.last_invocation;
         [write, first, last].into_iter().flatten().collect()
     }
 
@@ -181,11 +184,11 @@ impl<'a> ValueCluster<'a> {
 }
 
 fn conflict(one: &ValueCluster<'_>, other: &ValueCluster<'_>) -> Verdict {
-    let why = format!(
+    let reason = format!(
         "{one} must come before {other}, as an operation on it ended before one on the other began, \
          and {other} before {one} likewise",
         one = one.describe_value(),
         other = other.describe_value()
     );
-    Verdict::violated(why, &[one.evidence(), other.evidence()].concat())
+    Verdict::violated(reason, &[one.evidence(), other.evidence()].concat())
 }

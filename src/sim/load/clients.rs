@@ -22,9 +22,9 @@ use crate::sim::world::World;
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
     /// The number of the request that wrote this version. It determines the value.
-    number: usize,
+    write_number: usize,
     /// The number of the request that first wrote the key. It determines the name.
-    first: usize,
+    first_write_number: usize,
     /// The size of the value.
     pub(super) bytes: usize,
 }
@@ -59,7 +59,7 @@ pub(super) struct Request {
     pub(super) key: Key,
     pub(super) is_read: bool,
     pub(super) sent_at: Time,
-    pub(super) owed: OwedReply,
+    pub(super) owed_reply: OwedReply,
     /// The number of the repeating client that sent the request, or `None` for a single request.
     pub(super) client: Option<u32>,
 }
@@ -84,16 +84,16 @@ pub(super) struct Requests {
     /// Since when the cluster is in strong mode. `None` in eventual mode and during a switch.
     pub(super) strong_since: Option<Time>,
     /// For each (node, shard), the time until which that node may route the shard's writes to a failed replica.
-    pub(super) broken_routes: BTreeMap<(usize, ShardId), Time>,
+    pub(super) routes_broken_until: BTreeMap<(usize, ShardId), Time>,
 }
 
 impl Key {
     fn name(self) -> String {
-        format!("k{}", self.first)
+        format!("k{}", self.first_write_number)
     }
 
     fn value(self) -> Vec<u8> {
-        let name = format!("k{}", self.number);
+        let name = format!("k{}", self.write_number);
         let mut value = name.as_bytes().repeat(self.bytes.div_ceil(name.len()));
         value.truncate(self.bytes);
         value
@@ -111,30 +111,30 @@ impl Key {
 impl Requests {
     /// Returns a new key for the next request to write.
     pub(super) fn new_key(&self, bytes: usize) -> Key {
-        Key { number: self.all.len(), first: self.all.len(), bytes }
+        Key { write_number: self.all.len(), first_write_number: self.all.len(), bytes }
     }
 
     /// Returns a new version of `key` for the next request to write.
     pub(super) fn next_version(&self, key: Key, bytes: usize) -> Key {
-        Key { first: key.first, ..self.new_key(bytes) }
+        Key { first_write_number: key.first_write_number, ..self.new_key(bytes) }
     }
 
     /// Whether every replica would confirm an acknowledged write to `WAIT`.
     pub(super) fn is_confirmed(&self, world: &World, key: Key) -> bool {
-        let (_, Outcome::Answered(_, Some(dot))) = self.all[key.number] else { return false };
+        let (_, Outcome::Answered(_, Some(dot))) = self.all[key.write_number] else { return false };
         let shard = world.shard_of(&key.name());
-        world.placed_replicas().filter(|(_, id, _)| *id == shard).all(|(.., it)| it.holds(dot))
+        world.listed_replicas().filter(|(_, id, _)| *id == shard).all(|(.., it)| it.holds(dot))
     }
 
     /// Returns the nodes whose replica lacks a write's value. Until the write is acknowledged, all replicas count as
     /// lacking it.
-    pub(super) fn lacking(&self, world: &World, key: Key) -> Vec<usize> {
-        let dot = match self.all[key.number] {
+    pub(super) fn lacking_nodes(&self, world: &World, key: Key) -> Vec<usize> {
+        let dot = match self.all[key.write_number] {
             (_, Outcome::Answered(_, dot)) => dot,
             _ => None,
         };
         let shard = world.shard_of(&key.name());
-        let replicas = world.placed_replicas().filter(|(_, id, _)| *id == shard);
+        let replicas = world.listed_replicas().filter(|(_, id, _)| *id == shard);
         let lacking =
             replicas.filter(|(.., it)| dot.and_then(|dot| it.store().stamp(dot)).is_none());
         lacking.map(|(node, ..)| node).collect()
@@ -148,19 +148,19 @@ impl Requests {
         } else {
             Command::new([&b"SET"[..], key.name().as_bytes(), &key.value()])
         };
-        self.pending.extend((request.owed > OwedReply::Nothing).then_some(number));
+        self.pending.extend((request.owed_reply > OwedReply::Nothing).then_some(number));
         self.all.push((request, Outcome::Unknown));
         (Token(number as u64), command)
     }
 
-    /// Lowers the requirement for a node's pending requests to at most `owed`.
-    pub(super) fn lower_owed(&mut self, node: usize, owed: OwedReply) {
+    /// Lowers the requirement for a node's pending requests to at most `owed_reply`.
+    pub(super) fn lower_owed_reply(&mut self, node: usize, owed_reply: OwedReply) {
         self.pending.retain(|number| {
             let (request, _) = &mut self.all[*number];
             if request.node == node {
-                request.owed = request.owed.min(owed);
+                request.owed_reply = request.owed_reply.min(owed_reply);
             }
-            request.owed > OwedReply::Nothing
+            request.owed_reply > OwedReply::Nothing
         });
     }
 
@@ -174,17 +174,22 @@ impl Requests {
         let number = token.0 as usize;
         let (request, _) = &self.all[number];
         let now = world.now();
-        let has_lost_route = || {
+        let had_broken_route = || {
             let route = (request.node, world.shard_of(&request.key.name()));
             !request.is_read
-                && self.broken_routes.get(&route).is_some_and(|until| request.sent_at <= *until)
+                && self
+                    .routes_broken_until
+                    .get(&route)
+                    .is_some_and(|until| request.sent_at <= *until)
         };
         self.all[number].1 = match reply {
             ClientReply::Answer(answer, written) if self.is_valid_answer(request, answer) => {
                 Outcome::Answered(now, written.map(|(_, dot)| dot))
             }
-            ClientReply::Refused(_) if request.owed < OwedReply::Answer => Outcome::Refused,
-            ClientReply::Unknown if request.owed <= OwedReply::Reply || has_lost_route() => {
+            ClientReply::Refused(_) if request.owed_reply < OwedReply::Answer => Outcome::Refused,
+            ClientReply::Unknown
+                if request.owed_reply <= OwedReply::Reply || had_broken_route() =>
+            {
                 Outcome::Unknown
             }
             ClientReply::Answer(Answer::Bulk(_), _) => {
@@ -203,7 +208,8 @@ impl Requests {
 
     /// Whether the write of `key` has an unknown outcome and is owed no further reply, so that it may never arrive.
     pub(super) fn is_given_up(&self, key: Key) -> bool {
-        matches!(self.all[key.number].1, Outcome::Unknown) && !self.pending.contains(&key.number)
+        matches!(self.all[key.write_number].1, Outcome::Unknown)
+            && !self.pending.contains(&key.write_number)
     }
 
     /// The requests that are still owed a reply, oldest first.
@@ -219,11 +225,11 @@ impl Requests {
     }
 
     /// The keys of acknowledged writes, oldest first.
-    pub(super) fn written(&self) -> impl DoubleEndedIterator<Item = Key> {
-        let done = self.all.iter().filter(|(request, outcome)| {
+    pub(super) fn acknowledged_keys(&self) -> impl DoubleEndedIterator<Item = Key> {
+        let acknowledged_writes = self.all.iter().filter(|(request, outcome)| {
             !request.is_read && matches!(outcome, Outcome::Answered(..))
         });
-        done.map(|(request, _)| request.key)
+        acknowledged_writes.map(|(request, _)| request.key)
     }
 
     /// Checks the last write to each key in a converged cluster. It must be present if it was acknowledged, and the key
@@ -231,16 +237,14 @@ impl Requests {
     pub(super) fn check_contents(&mut self, world: &World) -> Result<(), String> {
         // `dice` is the seed of random commands, which a `GET` is not.
         let moment = Moment { wall: wall_at(world.now()), dice: 0 };
-        let replicas: Vec<_> = world.placed_replicas().collect();
+        let replicas: Vec<_> = world.listed_replicas().collect();
         let mut seen_keys = BTreeSet::new();
-        let last_writes = self
-            .all
-            .iter()
-            .rev()
-            .filter(|(request, _)| !request.is_read && seen_keys.insert(request.key.first));
+        let last_writes = self.all.iter().rev().filter(|(request, _)| {
+            !request.is_read && seen_keys.insert(request.key.first_write_number)
+        });
         for (write, outcome) in last_writes {
             let (read, shard) =
-                (write.key.read_command().plain(), world.shard_of(&write.key.name()));
+                (write.key.read_command().prepare_unwrapped(), world.shard_of(&write.key.name()));
             let task = read.task(moment.wall).expect("a GET is valid");
             // After convergence all replicas of a shard have the same fingerprint, so it suffices to read one.
             let replica = replicas.iter().find(|(_, id, _)| *id == shard);
@@ -268,11 +272,11 @@ impl Requests {
         if !request.is_read {
             return *answer == Answer::Ok;
         }
-        let (write, outcome) = &self.all[request.key.number];
+        let (write, outcome) = &self.all[request.key.write_number];
         let is_linearizable = self.strong_since.is_some_and(|since| since <= write.sent_at)
-            && write.owed.min(request.owed) == OwedReply::Answer;
+            && write.owed_reply.min(request.owed_reply) == OwedReply::Answer;
         let must_be_visible = matches!(outcome, Outcome::Answered(at, _) if *at <= request.sent_at)
-            && (is_linearizable || request.key.number < self.sent_before_convergence);
+            && (is_linearizable || request.key.write_number < self.sent_before_convergence);
         request.key.is_value_of(answer) || *answer == Answer::Nil && !must_be_visible
     }
 }

@@ -29,11 +29,11 @@ use crate::protocol::time::Time;
 use crate::sim::check::Fault;
 use crate::sim::happening::{Happening, SimEvent, Timer};
 use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of};
-use crate::sim::rig::DETECTION;
+use crate::sim::rig::FAILURE_DETECTION_DELAY;
 use crate::sim::setup::Setup;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
-use crate::sim::world::{World, number_of};
+use crate::sim::world::{World, index_of};
 
 /// The size of a small value.
 pub(super) const SMALL_BYTES: usize = 20;
@@ -54,7 +54,7 @@ const RECOVERY_TIME: Duration = Duration::from_secs(3);
 const NORMAL_TIME_MAX: Duration = Duration::from_millis(200);
 const NORMAL_ROUND_TRIPS_MAX: u32 = 10;
 
-/// How often `wait` polls its condition.
+/// How often `wait_while` polls its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a partitioned cluster is asked for a switch again. There the request is a compare-and-set of the placement
 /// table, which may fail.
@@ -91,7 +91,7 @@ pub struct Cluster {
     /// How many such clients were ever started, which is also the number of the latest.
     clients_started: u32,
     /// For each node, the kind of reply that it owes to a new request.
-    owed: Vec<OwedReply>,
+    owed_replies: Vec<OwedReply>,
     /// Counts the requested and the sent bytes, from which the time and traffic limits follow.
     meter: Meter,
     trace: Trace,
@@ -104,7 +104,7 @@ pub struct Cluster {
 struct Client {
     node: usize,
     /// The size of the values that it writes. With `None` it reads the last small write instead.
-    bytes: Option<usize>,
+    write_bytes: Option<usize>,
     pause: Duration,
 }
 
@@ -146,8 +146,9 @@ impl Cluster {
             strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
             ..Settings::default()
         };
-        let plan = Plan::idle(name, seed, nodes, settings, Wires::Profile(Box::new(profile)));
-        let plan = Plan { detection: DETECTION, ..plan };
+        let plan =
+            Plan::without_acts(name, seed, nodes, settings, Wires::Profile(Box::new(profile)));
+        let plan = Plan { detection: FAILURE_DETECTION_DELAY, ..plan };
         let setup = Setup {
             layout,
             level,
@@ -163,7 +164,7 @@ impl Cluster {
             requests: Requests::default(),
             clients: BTreeMap::new(),
             clients_started: 0,
-            owed: vec![OwedReply::Answer; nodes],
+            owed_replies: vec![OwedReply::Answer; nodes],
             meter,
             trace,
         }
@@ -184,14 +185,14 @@ impl Cluster {
 
     /// The primary of the first shard.
     pub fn primary(&self) -> Option<usize> {
-        let voters = self.world.replicas().filter(|(.., it)| it.has_vote());
+        let voters = self.world.data_replicas().filter(|(.., it)| it.has_vote());
         let (.., voter) = voters.min_by_key(|(_, id, _)| *id)?;
-        voter.strong_status().primary.map(number_of)
+        voter.strong_status().primary.map(index_of)
     }
 
     /// Whether a node votes in a data shard.
     pub fn is_voter(&self, node: usize) -> bool {
-        self.world.replicas().any(|(owner, _, it)| owner == node && it.has_vote())
+        self.world.data_replicas().any(|(owner, _, it)| owner == node && it.has_vote())
     }
 
     /// How long it takes to send a value of this size to every other node, one copy after another, at the rate of the
@@ -225,19 +226,19 @@ impl Cluster {
     /// The running nodes whose replica lacks the value of this write. Until the write is acknowledged, all replicas
     /// count as lacking it.
     pub fn lacking(&self, key: Key) -> Vec<usize> {
-        self.requests.lacking(&self.world, key)
+        self.requests.lacking_nodes(&self.world, key)
     }
 
     /// Waits until the replicas of all healthy nodes have this write. If the write has ended in `UNKNOWN`, it may never
     /// arrive, so the wait ends too.
     pub(super) fn await_copies(&mut self, key: Key) -> Result<(), Fault> {
-        self.wait(REQUEST_TIME_MAX, |cluster| {
-            let lagging = cluster
+        self.wait_while(REQUEST_TIME_MAX, |cluster| {
+            let lagging_node = cluster
                 .lacking(key)
                 .into_iter()
-                .find(|node| cluster.owed[*node] == OwedReply::Answer);
-            let lagging = lagging.filter(|_| !cluster.requests.is_given_up(key));
-            Ok(lagging.map(|node| format!("node {node} lacks a value of {} bytes", key.bytes)))
+                .find(|node| cluster.owed_replies[*node] == OwedReply::Answer);
+            let lagging_node = lagging_node.filter(|_| !cluster.requests.is_given_up(key));
+            Ok(lagging_node.map(|node| format!("node {node} lacks a value of {} bytes", key.bytes)))
         })
     }
 
@@ -253,28 +254,28 @@ impl Cluster {
 
     /// Starts a client that writes values of one size until [`Cluster::settle`], with a pause after each reply.
     pub fn start_writer(&mut self, node: usize, bytes: usize, pause: Duration) {
-        self.start_client(Client { node, bytes: Some(bytes), pause });
+        self.start_client(Client { node, write_bytes: Some(bytes), pause });
     }
 
     /// Like `start_writer`, for a client that reads the latest small value.
     pub fn start_reader(&mut self, node: usize, pause: Duration) {
-        self.start_client(Client { node, bytes: None, pause });
+        self.start_client(Client { node, write_bytes: None, pause });
     }
 
     /// Declares that the script is about to send more than the links can carry. Until [`Cluster::settle`], nodes may
     /// then refuse requests.
     pub fn overload(&mut self) {
-        self.trace_step("an overload begins".to_owned());
-        for (node, owed) in self.owed.iter_mut().enumerate() {
+        self.trace_action("an overload begins".to_owned());
+        for (node, owed) in self.owed_replies.iter_mut().enumerate() {
             *owed = OwedReply::AnswerOrRefusal.min(*owed);
-            self.requests.lower_owed(node, *owed);
+            self.requests.lower_owed_reply(node, *owed);
         }
     }
 
     /// Takes a node off the network without notice. It keeps running, and must give each request some reply.
     pub fn cut_off(&mut self, node: usize) {
-        self.trace_step(format!("node {node} is cut off"));
-        self.set_owed(node, OwedReply::Reply);
+        self.trace_action(format!("node {node} is cut off"));
+        self.set_owed_reply(node, OwedReply::Reply);
     }
 
     /// Cuts a node off during a burst of small writes. Some of the writes have then left the node, but the votes on
@@ -292,18 +293,18 @@ impl Cluster {
     /// may still route writes to its replicas. Such a write cannot be sent to another replica, because in this mode it
     /// has no ticket and could be applied twice. So it may end in `UNKNOWN`.
     pub(super) fn allow_unknown_writes_via(&mut self, failing_node: usize) {
-        let replicas = Vec::from_iter(self.world.placed_replicas().map(|(node, id, _)| (node, id)));
+        let replicas = Vec::from_iter(self.world.listed_replicas().map(|(node, id, _)| (node, id)));
         let shards = replicas.iter().filter(|(node, _)| *node == failing_node).map(|(_, id)| *id);
-        let routes = shards.flat_map(|id| (0..self.owed.len()).map(move |node| (node, id)));
-        let until = self.now() + DETECTION;
+        let routes = shards.flat_map(|id| (0..self.owed_replies.len()).map(move |node| (node, id)));
+        let until = self.now() + FAILURE_DETECTION_DELAY;
         // Only a node without its own replica of a shard routes that shard's writes.
-        self.requests.broken_routes =
+        self.requests.routes_broken_until =
             routes.filter(|route| !replicas.contains(route)).map(|route| (route, until)).collect();
     }
 
     /// Adds a one-way delay to all links of a node, without notice, until [`Cluster::settle`].
     pub fn set_delay(&mut self, node: usize, delay: Duration) {
-        self.trace_step(format!("the links of node {node} get {delay:?} of extra delay"));
+        self.trace_action(format!("the links of node {node} get {delay:?} of extra delay"));
         self.world.network.set_delay(node, delay);
     }
 
@@ -311,61 +312,62 @@ impl Cluster {
     pub fn wipe(&mut self, node: usize) {
         self.crash(node);
         // The node must fetch all values again, so allow for that traffic.
-        self.meter.count_request(self.requests.written().map(|it| it.bytes).sum());
+        self.meter.count_request(self.requests.acknowledged_keys().map(|it| it.bytes).sum());
         self.world.perform(Happening::Act(Act::Wipe(node)));
     }
 
     /// Kills a node.
     pub fn crash(&mut self, node: usize) {
-        self.trace_step(format!("node {node} crashes"));
+        self.trace_action(format!("node {node} crashes"));
         self.stop_node(node, Act::Crash(node));
     }
 
     /// Stops a node's process, which keeps its memory.
     pub fn freeze(&mut self, node: usize) {
-        self.trace_step(format!("node {node} freezes"));
+        self.trace_action(format!("node {node} freezes"));
         self.stop_node(node, Act::Pause(node));
     }
 
     fn stop_node(&mut self, node: usize, act: Act) {
         self.world.perform(Happening::Act(act));
         self.clients.retain(|_, client| client.node != node);
-        self.set_owed(node, OwedReply::Nothing);
+        self.set_owed_reply(node, OwedReply::Nothing);
     }
 
     /// Brings back a node that was cut off, frozen or killed. It may refuse requests until [`Cluster::settle`].
     pub fn bring_back(&mut self, node: usize) -> Result<(), Fault> {
-        self.trace_step(format!("node {node} returns"));
-        self.set_owed(node, OwedReply::AnswerOrRefusal);
+        self.trace_action(format!("node {node} returns"));
+        self.set_owed_reply(node, OwedReply::AnswerOrRefusal);
         let act = if self.world.is_paused(node) { Act::Resume(node) } else { Act::Restart(node) };
-        self.step(node, |world| world.perform(Happening::Act(act)))
+        self.step_and_check(node, |world| world.perform(Happening::Act(act)))
     }
 
     /// Switches the mode, and waits until all present nodes have switched. A switch to strong mode leaves out the nodes
     /// that are away.
     pub fn switch(&mut self, to: Mode) -> Result<(), Fault> {
-        let (away, present): (Vec<_>, Vec<_>) =
-            (0..self.owed.len()).partition(|node| self.owed[*node] <= OwedReply::Reply);
+        let (away, present): (Vec<_>, Vec<_>) = (0..self.owed_replies.len())
+            .partition(|node| self.owed_replies[*node] <= OwedReply::Reply);
         let has_switched = |cluster: &Self| {
             present.iter().all(|node| cluster.world.settled_mode(*node) == Some(to))
         };
         if has_switched(self) {
             return Ok(());
         }
-        self.trace_step(format!("switch to {to}"));
+        self.trace_action(format!("switch to {to}"));
         let without = away.into_iter().filter(|_| to == Mode::Strong).map(id_of).collect();
         let order = SwitchOrder { without, ..SwitchOrder::to(to) };
         let layout = self.world.setup.layout;
         if layout.is_some() && !order.without.is_empty() {
             // A left-out member's replicas are moved to other nodes, and back when it returns. Allow for that traffic.
-            self.meter.count_request(self.requests.written().map(|it| it.bytes).sum());
+            self.meter.count_request(self.requests.acknowledged_keys().map(|it| it.bytes).sum());
         }
         self.requests.strong_since = None;
         let mut next_request_at = Some(self.now());
-        self.wait(SWITCH_TIME_MAX, |cluster| {
+        self.wait_while(SWITCH_TIME_MAX, |cluster| {
             if next_request_at.is_some_and(|at| at <= cluster.now()) {
                 next_request_at = layout.map(|_| cluster.now() + SWITCH_RETRY_INTERVAL);
-                cluster.step(present[0], |world| world.request_switch(present[0], &order))?;
+                cluster
+                    .step_and_check(present[0], |world| world.request_switch(present[0], &order))?;
             }
             Ok((!has_switched(cluster)).then(|| format!("the switch to {to} has not finished")))
         })?;
@@ -385,7 +387,9 @@ impl Cluster {
             }
             match (event.node(), event) {
                 (_, SimEvent::Timer(Timer::Client(client))) => self.send_for_client(client)?,
-                (Some(node), event) => self.step(node, |world| world.perform_event(event))?,
+                (Some(node), event) => {
+                    self.step_and_check(node, |world| world.perform_event(event))?
+                }
                 (None, event) => self.world.perform_event(event),
             }
         }
@@ -395,8 +399,9 @@ impl Cluster {
     /// Waits for the replies to all requests so far, at the nodes that are not cut off.
     pub fn await_replies(&mut self) -> Result<(), Fault> {
         let now = self.now();
-        self.wait(REQUEST_TIME_MAX, |cluster| {
-            let is_reachable = |request: &&Request| cluster.owed[request.node] > OwedReply::Reply;
+        self.wait_while(REQUEST_TIME_MAX, |cluster| {
+            let is_reachable =
+                |request: &&Request| cluster.owed_replies[request.node] > OwedReply::Reply;
             let oldest = cluster
                 .requests
                 .pending()
@@ -411,34 +416,35 @@ impl Cluster {
     /// to each node since the last call.
     pub fn settle(&mut self) -> Result<Vec<usize>, Fault> {
         self.clients.clear();
-        (0..self.owed.len()).for_each(|node| self.world.network.set_delay(node, Duration::ZERO));
+        (0..self.owed_replies.len())
+            .for_each(|node| self.world.network.set_delay(node, Duration::ZERO));
         self.await_convergence()?;
-        self.trace_step(format!("at rest after {} bytes", self.meter.bytes_sent));
+        self.trace_action(format!("at rest after {} bytes", self.meter.bytes_sent));
         self.pass(RECOVERY_TIME)?;
-        let received = self.meter.received.clone();
+        let received = self.meter.bytes_received.clone();
         self.requests.check_contents(&self.world).map_err(|what| self.fault(&what))?;
         // Service must be normal: a small write and a read at each node finish quickly.
-        self.owed.fill(OwedReply::Answer);
-        for node in 0..self.owed.len() {
+        self.owed_replies.fill(OwedReply::Answer);
+        for node in 0..self.owed_replies.len() {
             let key = self.set(node, SMALL_BYTES)?;
             self.get(node, key)?;
         }
-        let round_trip = 2 * self.world.plan().wires.latency_max(self.owed.len());
+        let round_trip = 2 * self.world.plan().wires.latency_max(self.owed_replies.len());
         self.pass(NORMAL_TIME_MAX + NORMAL_ROUND_TRIPS_MAX * round_trip)?;
         if let Some(slow) = self.requests.pending().next() {
             return Err(self.fault(&format!("{slow} is slow, although the links are idle")));
         }
         // Find a second in which no log grows, and check that the links were idle during it.
         for _ in 0..=LOG_GROWTH_SECONDS_MAX {
-            let slots = self.world.slots();
+            let log_slots = self.world.applied_slot_total();
             self.meter.reset(self.now());
             self.pass(Duration::from_secs(1))?;
-            if self.world.slots() == slots {
+            if self.world.applied_slot_total() == log_slots {
                 break;
             }
         }
         self.meter
-            .check_idle(self.now())
+            .check_idle_traffic(self.now())
             .map_err(|what| self.fault(&format!("at rest, {what}")))?;
         self.meter.reset(self.now());
         Ok(received)
@@ -447,11 +453,12 @@ impl Cluster {
     /// Returns the result of the run, which ended with `fault` if that is set. Writes the run's trace to `story`.
     pub(super) fn verdict(self, fault: Option<Fault>, story: Option<&mut Story>) -> Verdict {
         story.into_iter().for_each(|story| self.trace.write_to(story));
-        let (lasted, writes) = (self.now().since(Time::START), self.requests.written().count());
+        let (lasted, writes) =
+            (self.now().since(Time::START), self.requests.acknowledged_keys().count());
         Verdict { fault, lasted, writes, tally: *self.world.tally(), ..self.verdict }
     }
 
-    pub(super) fn trace_step(&mut self, line: String) {
+    pub(super) fn trace_action(&mut self, line: String) {
         self.trace.step(self.world.now(), line);
     }
 
@@ -468,22 +475,23 @@ impl Cluster {
 
     /// Sets the kind of reply that a node owes. If that makes the node away, cuts it off from the present nodes, and
     /// otherwise connects it to them.
-    fn set_owed(&mut self, node: usize, owed: OwedReply) {
-        self.owed[node] = owed;
-        self.requests.lower_owed(node, owed);
+    fn set_owed_reply(&mut self, node: usize, owed_reply: OwedReply) {
+        self.owed_replies[node] = owed_reply;
+        self.requests.lower_owed_reply(node, owed_reply);
         // Nodes reach each other only if both are present or both are away.
-        let is_away = Vec::from_iter(self.owed.iter().map(|owed| *owed <= OwedReply::Reply));
+        let is_away =
+            Vec::from_iter(self.owed_replies.iter().map(|owed| *owed <= OwedReply::Reply));
         self.world.partition_network(&is_away);
     }
 
     /// Waits until all links are up and have nothing queued, no client waits, and the replicas have converged.
     fn await_convergence(&mut self) -> Result<(), Fault> {
-        self.wait(CONVERGENCE_TIME_MAX, |cluster| {
-            let (network, nodes) = (&cluster.world.network, cluster.owed.len());
+        self.wait_while(CONVERGENCE_TIME_MAX, |cluster| {
+            let (network, nodes) = (&cluster.world.network, cluster.owed_replies.len());
             let is_linked =
                 (0..nodes).all(|one| (0..one).all(|other| network.is_connected(one, other)));
             Ok(if is_linked && cluster.meter.is_drained(cluster.now()) {
-                cluster.world.unsettled_reason()
+                cluster.world.unconverged_reason()
             } else {
                 Some("the links are busy or down".to_owned())
             })
@@ -492,15 +500,15 @@ impl Cluster {
 
     /// Runs the simulation until `reason_to_wait` returns `None`. Fails with the last reason after `time_max` plus the
     /// time to transfer the load.
-    fn wait(
+    fn wait_while(
         &mut self,
         time_max: Duration,
         mut reason_to_wait: impl FnMut(&mut Self) -> Result<Option<String>, Fault>,
     ) -> Result<(), Fault> {
-        let (begin, time_max) = (self.now(), time_max + self.meter.allowance());
-        while let Some(what) = reason_to_wait(self)? {
-            if self.now().since(begin) > time_max {
-                return Err(self.fault(&format!("after {time_max:.1?}, {what}")));
+        let (began_at, time_max) = (self.now(), time_max + self.meter.extra_time());
+        while let Some(reason) = reason_to_wait(self)? {
+            if self.now().since(began_at) > time_max {
+                return Err(self.fault(&format!("after {time_max:.1?}, {reason}")));
             }
             self.pass(POLL_INTERVAL)?;
         }
@@ -515,10 +523,12 @@ impl Cluster {
     }
 
     fn send_for_client(&mut self, number: u32) -> Result<(), Fault> {
-        let Some(&Client { node, bytes, .. }) = self.clients.get(&number) else { return Ok(()) };
+        let Some(&Client { node, write_bytes: bytes, .. }) = self.clients.get(&number) else {
+            return Ok(());
+        };
         let key = match bytes {
             Some(bytes) => Some(self.requests.new_key(bytes)),
-            None => self.requests.written().rfind(|it| it.bytes <= SMALL_BYTES),
+            None => self.requests.acknowledged_keys().rfind(|it| it.bytes <= SMALL_BYTES),
         };
         let kind = if bytes.is_some() { RequestKind::Set } else { RequestKind::Get };
         key.map_or(Ok(()), |key| self.send(node, key, kind, Some(number)))
@@ -532,17 +542,27 @@ impl Cluster {
         client: Option<u32>,
     ) -> Result<(), Fault> {
         let is_read = kind == RequestKind::Get;
-        let request =
-            Request { node, key, is_read, sent_at: self.now(), owed: self.owed[node], client };
+        let request = Request {
+            node,
+            key,
+            is_read,
+            sent_at: self.now(),
+            owed_reply: self.owed_replies[node],
+            client,
+        };
         self.trace_detail(key.bytes, || request.to_string());
         self.meter.count_request(key.bytes);
         let command = self.requests.register(request);
-        self.step(node, |world| world.with_host(node, |host| host.submit(vec![command])))
+        self.step_and_check(node, |world| world.with_host(node, |host| host.submit(vec![command])))
     }
 
     /// Runs `perform`, which is one event or action at `node`, and then checks the replies and the traffic that it
     /// caused.
-    fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) -> Result<(), Fault> {
+    fn step_and_check(
+        &mut self,
+        node: usize,
+        perform: impl FnOnce(&mut World),
+    ) -> Result<(), Fault> {
         self.world.begin_step();
         perform(&mut self.world);
         self.verdict.steps += 1;
@@ -568,11 +588,11 @@ impl Cluster {
                 self.world.set_timer(now + pause, Timer::Client(*number));
             }
         }
-        let wait_max = REQUEST_TIME_MAX + self.meter.allowance();
-        let oldest = self.requests.pending().find(|it| it.owed == OwedReply::Answer);
+        let wait_max = REQUEST_TIME_MAX + self.meter.extra_time();
+        let oldest = self.requests.pending().find(|it| it.owed_reply == OwedReply::Answer);
         match oldest.filter(|it| now.since(it.sent_at) > wait_max) {
             Some(request) => Err(format!("after {wait_max:.1?}, {request} has no reply")),
-            None => self.meter.check(now),
+            None => self.meter.check_traffic(now),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Counts the bytes of clients' requests (the *offered* load) and the bytes that the nodes send, in a load simulation.
 //!
 //! The simulation uses these counts in three ways:
-//! - It extends its time limits by the time that the links need to carry the offered load (`allowance`).
-//! - It fails if the nodes send far more than the offered load explains (`check`).
+//! - It extends its time limits by the time that the links need to carry the offered load (`extra_time`).
+//! - It fails if the nodes send far more than the offered load explains (`check_traffic`).
 //! - It estimates from the sent bytes when the links' queues are empty again (`is_drained`).
 
 use std::collections::BTreeMap;
@@ -33,18 +33,18 @@ const CONTROL_BYTES_MAX: usize = 100_000;
 pub(super) struct Meter {
     since: Time,
     /// The rate of the shared medium, if any. All rates are in bytes per second.
-    medium: Option<NonZeroU64>,
+    medium_rate: Option<NonZeroU64>,
     /// The rate at which each node can send over all its links together.
-    ports: Ports,
+    port_rates: Ports,
     /// The lowest rate of any link, port or medium. `None` if none of them is limited.
     lowest_rate: Option<NonZeroU64>,
     /// The number of directed links times the number of shards.
-    channels: usize,
-    requests: usize,
+    channel_count: usize,
+    request_count: usize,
     offered_bytes: usize,
     pub(super) bytes_sent: usize,
     /// The bytes sent to each node.
-    pub(super) received: Vec<usize>,
+    pub(super) bytes_received: Vec<usize>,
     /// When each link, port or medium will have drained its queue.
     free_at: BTreeMap<Bottleneck, Time>,
 }
@@ -61,31 +61,31 @@ enum Bottleneck {
 
 impl Meter {
     pub(super) fn new(profile: &Profile, nodes: usize, shards: usize) -> Self {
-        let medium = profile.medium;
+        let medium_rate = profile.medium;
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         let rates = pairs.filter_map(|(from, to)| profile.link(from, to).bandwidth);
         Self {
             since: Time::START,
-            medium,
-            ports: profile.ports.clone(),
-            lowest_rate: rates.chain(medium).chain(profile.ports.lowest()).min(),
-            channels: nodes * (nodes - 1) * shards,
-            requests: 0,
+            medium_rate,
+            port_rates: profile.ports.clone(),
+            lowest_rate: rates.chain(medium_rate).chain(profile.ports.lowest()).min(),
+            channel_count: nodes * (nodes - 1) * shards,
+            request_count: 0,
             offered_bytes: 0,
             bytes_sent: 0,
-            received: vec![0; nodes],
+            bytes_received: vec![0; nodes],
             free_at: BTreeMap::new(),
         }
     }
 
     pub(super) fn reset(&mut self, now: Time) {
-        (self.since, self.requests, self.offered_bytes, self.bytes_sent) = (now, 0, 0, 0);
-        self.received.fill(0);
+        (self.since, self.request_count, self.offered_bytes, self.bytes_sent) = (now, 0, 0, 0);
+        self.bytes_received.fill(0);
     }
 
     /// Counts a request with a value of this size.
     pub(super) fn count_request(&mut self, bytes: usize) {
-        self.requests += 1;
+        self.request_count += 1;
         self.offered_bytes += bytes + REQUEST_BYTES;
     }
 
@@ -100,23 +100,27 @@ impl Meter {
             self.enqueue(
                 world.now(),
                 Bottleneck::Port(from),
-                send_time(self.ports.rate(from), bytes),
+                send_time(self.port_rates.rate(from), bytes),
             );
             // On Wi-Fi a packet may cross the medium more than once.
-            let on_air = bytes * world.network.crossings(from, to);
-            self.enqueue(world.now(), Bottleneck::Medium, send_time(self.medium, on_air));
-            self.received[to] += bytes;
+            let medium_bytes = bytes * world.network.medium_crossings(from, to);
+            self.enqueue(
+                world.now(),
+                Bottleneck::Medium,
+                send_time(self.medium_rate, medium_bytes),
+            );
+            self.bytes_received[to] += bytes;
             self.bytes_sent += bytes;
         }
     }
 
     /// How long it takes to send one copy of `bytes` to each other node, at the lowest rate.
     pub(super) fn transfer_time(&self, bytes: usize) -> Duration {
-        send_time(self.lowest_rate, bytes * self.peers())
+        send_time(self.lowest_rate, bytes * self.peer_count())
     }
 
     /// Returns the extra time that every time limit allows for the offered load.
-    pub(super) fn allowance(&self) -> Duration {
+    pub(super) fn extra_time(&self) -> Duration {
         self.transfer_time(COPIES_MAX * self.offered_bytes)
     }
 
@@ -125,32 +129,36 @@ impl Meter {
     }
 
     /// Fails as soon as the nodes have sent more than the load explains, which also bounds a run's memory.
-    pub(super) fn check(&self, now: Time) -> Result<(), String> {
-        self.check_with(now, CONTROL_BYTES_MAX)
+    pub(super) fn check_traffic(&self, now: Time) -> Result<(), String> {
+        self.check_traffic_with(now, CONTROL_BYTES_MAX)
     }
 
-    /// Like `check`, for a period without switches, failovers or moves.
-    pub(super) fn check_idle(&self, now: Time) -> Result<(), String> {
-        self.check_with(now, 0)
+    /// Like `check_traffic`, for a period without switches, failovers or moves.
+    pub(super) fn check_idle_traffic(&self, now: Time) -> Result<(), String> {
+        self.check_traffic_with(now, 0)
     }
 
     /// Fails if the nodes have sent more than the sum of three allowances: `COPIES_MAX` copies of the load to each
     /// peer, contention among the voters, and background traffic. The last includes `control_bytes` per link and shard.
-    fn check_with(&self, now: Time, control_bytes: usize) -> Result<(), String> {
-        let (time, needed) = (now.since(self.since), self.offered_bytes * self.peers());
-        let idle = ((time.as_secs() as usize + 1) * IDLE_BYTES_MAX + control_bytes) * self.channels;
-        let contention = self.requests * CONTENTION_BYTES_MAX * self.received.len() * self.peers();
-        if self.bytes_sent <= COPIES_MAX * needed + contention + idle {
+    fn check_traffic_with(&self, now: Time, control_bytes: usize) -> Result<(), String> {
+        let (time, needed_bytes) = (now.since(self.since), self.offered_bytes * self.peer_count());
+        let background_bytes =
+            ((time.as_secs() as usize + 1) * IDLE_BYTES_MAX + control_bytes) * self.channel_count;
+        let contention_bytes = self.request_count
+            * CONTENTION_BYTES_MAX
+            * self.bytes_received.len()
+            * self.peer_count();
+        if self.bytes_sent <= COPIES_MAX * needed_bytes + contention_bytes + background_bytes {
             return Ok(());
         }
         Err(format!(
-            "the nodes have sent {} bytes in {time:.1?} for a load that needs {needed}; by receiver {:?}",
-            self.bytes_sent, self.received
+            "the nodes have sent {} bytes in {time:.1?} for a load that needs {needed_bytes}; by receiver {:?}",
+            self.bytes_sent, self.bytes_received
         ))
     }
 
-    fn peers(&self) -> usize {
-        self.received.len() - 1
+    fn peer_count(&self) -> usize {
+        self.bytes_received.len() - 1
     }
 
     /// Keeps `bottleneck` busy for `time` after the frames that it has queued already.

@@ -22,7 +22,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::operation::Mode;
 use crate::sim::check::Fault;
-use crate::sim::rig::DETECTION;
+use crate::sim::rig::FAILURE_DETECTION_DELAY;
 use crate::sim::setup::recent_level;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
@@ -32,7 +32,7 @@ const MS: Duration = Duration::from_millis(1);
 const EPISODES: usize = 3;
 
 /// The rates from which a run draws, in Mbit/s.
-const RATES: [u32; 7] = [5, 10, 20, 20, 50, 100, 1_000];
+const RATES_MBIT: [u32; 7] = [5, 10, 20, 20, 50, 100, 1_000];
 
 /// The largest sizes are rare, because a run's cost is proportional to its bytes.
 const PICTURE_BYTES: [usize; 10] =
@@ -43,7 +43,7 @@ const BURST_BYTES_MAX: usize = 6_000_000;
 const BURST_WRITES_MAX: usize = 1_000;
 
 /// The size of each picture in `outage_in_stream`, where a client writes a steady stream of them.
-const STREAM_BYTES: usize = 1_000_000;
+const STREAM_PICTURE_BYTES: usize = 1_000_000;
 /// How many milliseconds the stream runs before the outage. The log is first truncated after about 10 s, so the outage
 /// comes before that in some runs and after it in others.
 const STREAM_LEAD_MS: Range<u32> = 5_000..12_000;
@@ -77,14 +77,14 @@ pub const SCENARIOS: &[Scenario] = &[
 struct Script {
     cluster: Cluster,
     rng: fastrand::Rng,
-    nodes: usize,
+    node_count: usize,
     mode: Mode,
     picture_bytes: usize,
     /// Whether the run may include `outage_in_stream`. Below wire level 26 it may not: a voter that returns from the
     /// outage skips log slots, and at those levels loses the replies to its clients' requests in them.
     allows_stream_outage: bool,
     /// Whether the run ends with `fail_forwarder`.
-    loses_forwarder: bool,
+    fails_forwarder: bool,
     /// Whether a random node's links get extra delay in each episode.
     varies_delays: bool,
 }
@@ -95,13 +95,13 @@ impl Scenario {
         SCENARIOS.iter().find(|scenario| scenario.name == name).copied()
     }
 
-    /// Runs one seed. `nodes` is the cluster size, which is raised to at least 3. Without it, the size is drawn from
+    /// Runs one seed. `node_count` is the cluster size, which is raised to at least 3. Without it, the size is drawn from
     /// the seed. `story` receives the trace.
     pub fn run(&self, seed: u64, nodes: Option<usize>, story: Option<&mut Story>) -> Verdict {
         let mut rng = fastrand::Rng::with_seed(seed ^ XxHash3_64::oneshot(self.name.as_bytes()));
         // Drawn even if it is not used, so that a replay with `--nodes` is the same run.
-        let drawn = [3, 4, 5, 5][rng.usize(..4)];
-        let (nodes, level) = (nodes.unwrap_or(drawn).max(3), recent_level(seed));
+        let drawn_node_count = [3, 4, 5, 5][rng.usize(..4)];
+        let (nodes, level) = (nodes.unwrap_or(drawn_node_count).max(3), recent_level(seed));
         let limits_uplinks = seed % 4 == 1;
         let links = if limits_uplinks {
             draw_uplinks(&mut rng, nodes)
@@ -118,11 +118,11 @@ impl Scenario {
         }
         let mut script = Script {
             cluster: Cluster::new(conditions),
-            nodes,
+            node_count: nodes,
             mode: if rng.u8(..4) == 0 { Mode::Eventual } else { Mode::Strong },
             picture_bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
             allows_stream_outage: level >= LEVEL_26,
-            loses_forwarder: seed % 2 == 1,
+            fails_forwarder: seed % 2 == 1,
             varies_delays: seed % 5 == 4,
             rng,
         };
@@ -134,18 +134,18 @@ impl Scenario {
 /// Draws a network in which one rate limits each link, or all links together. Some of these networks are wireless, and
 /// some have one slow node.
 fn draw_links(rng: &mut fastrand::Rng, nodes: usize) -> Links {
-    let rate = RATES[rng.usize(..RATES.len())];
+    let rate = RATES_MBIT[rng.usize(..RATES_MBIT.len())];
     let links = if rng.bool() { Links::shared(rate) } else { Links::switched(rate) };
     let links = if rng.u8(..3) == 0 { links.wireless() } else { links };
     match rng.u8(..4) {
-        0 => links.with_slow(rng.usize(..nodes), RATES[0].max(rate / 10)),
+        0 => links.with_slow(rng.usize(..nodes), RATES_MBIT[0].max(rate / 10)),
         _ => links,
     }
 }
 
 /// Draws a network that limits each node's uplink. One node's rate is drawn separately.
 fn draw_uplinks(rng: &mut fastrand::Rng, nodes: usize) -> Links {
-    let [rate, one_node_rate] = [(); 2].map(|()| RATES[rng.usize(..RATES.len())]);
+    let [rate, one_node_rate] = [(); 2].map(|()| RATES_MBIT[rng.usize(..RATES_MBIT.len())]);
     Links::ports(rate).with_port(rng.usize(..nodes), one_node_rate)
 }
 
@@ -155,7 +155,7 @@ impl Script {
     fn run(&mut self) -> Result<(), Fault> {
         self.cluster.form(self.mode)?;
         for _ in 0..EPISODES {
-            let delayed_node = self.varies_delays.then(|| self.rng.usize(..self.nodes));
+            let delayed_node = self.varies_delays.then(|| self.rng.usize(..self.node_count));
             delayed_node
                 .into_iter()
                 .for_each(|it| self.cluster.set_delay(it, MS * self.rng.u32(2..10)));
@@ -173,7 +173,7 @@ impl Script {
             self.outage_in_stream()?;
             self.cluster.settle()?;
         }
-        if self.loses_forwarder {
+        if self.fails_forwarder {
             self.fail_forwarder()?;
             self.cluster.settle()?;
         }
@@ -183,13 +183,14 @@ impl Script {
     /// Fails a receiver of a picture, within the time that the writer needs to send one copy. The other receivers must
     /// get the picture before that node returns, even if it was to forward a stripe to them.
     fn fail_forwarder(&mut self) -> Result<(), Fault> {
-        self.picture_bytes = self.picture_bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
+        self.picture_bytes =
+            self.picture_bytes.clamp(STREAM_PICTURE_BYTES / 5, STREAM_PICTURE_BYTES);
         self.begin_episode("a forwarder's fault");
-        let writer = self.rng.usize(..self.nodes);
-        let failing_node = (writer + self.rng.usize(1..self.nodes)) % self.nodes;
+        let writer = self.rng.usize(..self.node_count);
+        let failing_node = (writer + self.rng.usize(1..self.node_count)) % self.node_count;
         let key = self.cluster.set(writer, self.picture_bytes)?;
         let one_copy_time =
-            self.cluster.transfer_time(self.picture_bytes) / (self.nodes as u32 - 1);
+            self.cluster.transfer_time(self.picture_bytes) / (self.node_count as u32 - 1);
         self.cluster.pass(one_copy_time.mul_f64(self.rng.f64()))?;
         if self.mode == Mode::Eventual {
             self.cluster.allow_unknown_writes_via(failing_node);
@@ -205,11 +206,11 @@ impl Script {
     fn outage_in_stream(&mut self) -> Result<(), Fault> {
         self.switch(Mode::Strong)?;
         self.cluster.settle()?;
-        self.picture_bytes = STREAM_BYTES;
+        self.picture_bytes = STREAM_PICTURE_BYTES;
         self.begin_episode("an outage in a stream");
         let failing_node = self.cluster.primary().unwrap_or(0);
         let pause = self.cluster.transfer_time(self.picture_bytes).max(1_000 * MS);
-        let writer = (failing_node + self.rng.usize(1..self.nodes)) % self.nodes;
+        let writer = (failing_node + self.rng.usize(1..self.node_count)) % self.node_count;
         self.cluster.start_writer(writer, self.picture_bytes, pause);
         self.cluster.pass(MS * self.rng.u32(STREAM_LEAD_MS))?;
         self.cluster.cut_off_while_writing(failing_node)?;
@@ -223,7 +224,7 @@ impl Script {
         self.begin_episode("posts");
         let key = self.begin_picture_write()?;
         self.cluster.await_replies()?;
-        (0..2).try_for_each(|_| self.cluster.get(self.rng.usize(..self.nodes), key))
+        (0..2).try_for_each(|_| self.cluster.get(self.rng.usize(..self.node_count), key))
     }
 
     /// Switches the mode while a picture is in flight.
@@ -231,7 +232,7 @@ impl Script {
         self.begin_episode("a toggle");
         let key = self.begin_picture_write()?;
         self.switch(if self.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong })?;
-        self.cluster.get(self.rng.usize(..self.nodes), key)
+        self.cluster.get(self.rng.usize(..self.node_count), key)
     }
 
     /// Fails a node, usually the primary, while a picture is in flight.
@@ -241,7 +242,7 @@ impl Script {
             self.cluster.settle()?;
         }
         self.begin_episode("a failover");
-        let random_node = self.rng.usize(..self.nodes);
+        let random_node = self.rng.usize(..self.node_count);
         let failing_node =
             self.cluster.primary().filter(|_| self.rng.u8(..4) > 0).unwrap_or(random_node);
         let key = self.begin_picture_write()?;
@@ -252,7 +253,8 @@ impl Script {
         }
         self.cluster.pass(MS * self.rng.u32(..3_000))?;
         self.cluster.await_replies()?;
-        self.cluster.get((failing_node + self.rng.usize(1..self.nodes)) % self.nodes, key)?;
+        self.cluster
+            .get((failing_node + self.rng.usize(1..self.node_count)) % self.node_count, key)?;
         self.cluster.await_replies()?;
         self.cluster.bring_back(failing_node)?;
         self.cluster.pass(1_000 * MS)
@@ -264,27 +266,27 @@ impl Script {
             self.switch(Mode::Eventual)?;
             self.cluster.settle()?;
         }
-        let offline_node = self.rng.usize(..self.nodes);
+        let offline_node = self.rng.usize(..self.node_count);
         self.cluster.cut_off(offline_node);
-        self.cluster.pass(2 * DETECTION)?;
-        let writes = self.draw_burst_length();
-        self.begin_episode(&format!("{writes} offline writes"));
-        (0..writes)
+        self.cluster.pass(2 * FAILURE_DETECTION_DELAY)?;
+        let write_count = self.draw_burst_length();
+        self.begin_episode(&format!("{write_count} offline writes"));
+        (0..write_count)
             .try_for_each(|_| self.cluster.set(offline_node, self.picture_bytes).map(drop))?;
         if self.rng.u8(..4) > 0 {
             self.switch(Mode::Strong)?;
         }
         self.cluster.bring_back(offline_node)?;
-        self.cluster.pass(1_000 * MS + self.cluster.transfer_time(writes * self.picture_bytes))
+        self.cluster.pass(1_000 * MS + self.cluster.transfer_time(write_count * self.picture_bytes))
     }
 
     /// Clients write pictures 10 times as fast as the links can carry them.
     fn overload(&mut self) -> Result<(), Fault> {
-        let writes = self.draw_burst_length();
-        self.begin_episode(&format!("a burst of {writes} writes"));
+        let write_count = self.draw_burst_length();
+        self.begin_episode(&format!("a burst of {write_count} writes"));
         self.cluster.overload();
-        for _ in 0..writes {
-            self.cluster.set(self.rng.usize(..self.nodes), self.picture_bytes)?;
+        for _ in 0..write_count {
+            self.cluster.set(self.rng.usize(..self.node_count), self.picture_bytes)?;
             self.cluster.pass(self.cluster.transfer_time(self.picture_bytes) / 10)?;
         }
         Ok(())
@@ -292,13 +294,13 @@ impl Script {
 
     /// Traces the start of an episode, and starts a writer and a reader of small values at every node.
     fn begin_episode(&mut self, episode: &str) {
-        self.cluster.trace_step(format!(
+        self.cluster.trace_action(format!(
             "{episode}, with values of {} bytes in {} mode",
             self.picture_bytes, self.mode
         ));
         let pause =
-            100 * MS * self.nodes as u32 + self.cluster.transfer_time(self.picture_bytes) / 8;
-        for node in 0..self.nodes {
+            100 * MS * self.node_count as u32 + self.cluster.transfer_time(self.picture_bytes) / 8;
+        for node in 0..self.node_count {
             self.cluster.start_writer(node, SMALL_BYTES, pause);
             self.cluster.start_reader(node, pause);
         }
@@ -306,7 +308,7 @@ impl Script {
 
     /// Writes a picture at a random node, and returns at a random point of its transfer.
     fn begin_picture_write(&mut self) -> Result<Key, Fault> {
-        let key = self.cluster.set(self.rng.usize(..self.nodes), self.picture_bytes)?;
+        let key = self.cluster.set(self.rng.usize(..self.node_count), self.picture_bytes)?;
         self.cluster.pass(
             (5 * MS + self.cluster.transfer_time(self.picture_bytes)).mul_f64(self.rng.f64()),
         )?;

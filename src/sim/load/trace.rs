@@ -35,7 +35,7 @@ impl Trace {
 
     /// Records the notable events and large messages that a node's last input has produced.
     pub(super) fn observe(&mut self, world: &World, node: usize) {
-        for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.sources) {
+        for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.event_sources) {
             // `Rebuilding` and `Rebuilt` are the start and the end of a resync.
             if let Event::Strong(_) | Event::Rebuilding { .. } | Event::Rebuilt { .. } = event {
                 self.detail(world.now(), &format!("node {node}, shard {shard}: {event:?}"));
@@ -59,6 +59,6 @@ impl Trace {
     }
 
     pub(super) fn write_to(&self, story: &mut Story) {
-        self.lines.iter().for_each(|(at, line)| story.line(*at, line));
+        self.lines.iter().for_each(|(at, line)| story.write_line(*at, line));
     }
 }

@@ -40,13 +40,17 @@ struct Client {
     /// The node's incarnation when the client connected. The connection ends with it.
     incarnation: u32,
     /// How many replies it waits for.
-    waiting: usize,
+    awaited_reply_count: usize,
 }
 
 impl Clients {
     /// Connects a new client to a node, and returns its number.
     pub(super) fn connect(&mut self, world: &World, node: usize) -> usize {
-        self.clients.push(Client { node, incarnation: world.incarnation(node), waiting: 0 });
+        self.clients.push(Client {
+            node,
+            incarnation: world.incarnation(node),
+            awaited_reply_count: 0,
+        });
         self.clients.len() - 1
     }
 
@@ -54,7 +58,7 @@ impl Clients {
     /// unknown.
     pub(super) fn node_of(&self, world: &World, client: usize) -> Option<usize> {
         let Client { node, incarnation, .. } = self.clients[client];
-        world.still_runs(node, incarnation).then_some(node)
+        world.is_same_incarnation(node, incarnation).then_some(node)
     }
 
     /// Generates a random pipeline. No two writes have the same value.
@@ -87,16 +91,17 @@ impl Clients {
 
     /// Records `requests`, and submits them as one pipeline at the client's node.
     pub(super) fn send(&mut self, world: &mut World, client: usize, requests: &[Request]) {
-        self.clients[client].waiting += requests.len();
-        let (pipeline, mut commands) = (self.records.all.len(), Vec::new());
+        self.clients[client].awaited_reply_count += requests.len();
+        let (pipeline_id, mut commands) = (self.records.all.len(), Vec::new());
         for (keys, action) in requests {
             let (token, key) = (Token(self.records.all.len() as u64), keys[0].as_str());
-            self.records.on_request(world.now(), token, client, pipeline, keys, action);
+            self.records.on_request(world.now(), token, client, pipeline_id, keys, action);
             let command = match action {
                 Action::Write(value) => Command::new(["SET", key, value]),
                 // An injected bug, to test the checkers: the reply is that of `DEL`, but the key stays.
                 Action::Delete
-                    if world.setup.has(Defect::SkipsDeletes) && key.starts_with(DELETE_ONLY) =>
+                    if world.setup.has_defect(Defect::SkipsDeletes)
+                        && key.starts_with(DELETE_ONLY) =>
                 {
                     Command::new(["EXISTS", key])
                 }
@@ -112,7 +117,7 @@ impl Clients {
 
     /// Counts a reply. Returns whether the client's pipeline is complete.
     pub(super) fn on_reply(&mut self, client: usize) -> bool {
-        self.clients[client].waiting -= 1;
-        self.clients[client].waiting == 0
+        self.clients[client].awaited_reply_count -= 1;
+        self.clients[client].awaited_reply_count == 0
     }
 }

@@ -20,12 +20,12 @@ use crate::sim::plan::id_of;
 use crate::sim::world::World;
 
 /// How long a drained node tries to leave the control shard before it cancels the attempt and starts over.
-const LEAVE_TIME: Duration = Duration::from_secs(15);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     /// The mode that was asked for last.
-    pub(super) mode: Option<Mode>,
+    pub(super) requested_mode: Option<Mode>,
     leaving: BTreeMap<usize, Departure>,
     /// The nodes that were lost with their disks, which the operator must retire.
     destroyed: BTreeSet<usize>,
@@ -42,7 +42,7 @@ enum Departure {
     Draining,
     /// The node asked to leave the control shard at `since`. `known_since` is the time from which it has had no vote
     /// there and all other nodes have known that it left, or `None` while that is not so.
-    Left { since: Time, known_since: Option<Time> },
+    Leaving { since: Time, known_since: Option<Time> },
 }
 
 impl Operator {
@@ -56,7 +56,7 @@ impl Operator {
     pub(super) fn retire(&mut self, world: &mut World, node: usize) {
         self.dismissed.insert(node);
         self.has_retired = true;
-        if let Some(executor) = world.any_node(Some(node)) {
+        if let Some(executor) = world.random_responsive_node(Some(node)) {
             world.with_host(executor, |host| {
                 host.request_without_reply(Request::Retire { node: id_of(node) })
             });
@@ -73,7 +73,7 @@ impl Operator {
     }
 
     /// Whether a node has yet to leave. A node with orphans does not count, because it needs a manual decision.
-    pub(super) fn is_busy(&self, world: &World) -> bool {
+    pub(super) fn has_pending_departure(&self, world: &World) -> bool {
         let has_orphans =
             |host: &Host| host.data_shards().any(|(_, shard)| shard.orphans().next().is_some());
         self.leaving.keys().any(|node| !world.host(*node).is_some_and(has_orphans))
@@ -81,8 +81,8 @@ impl Operator {
 
     /// Repeats the commands that `table`, the latest, does not reflect yet. Returns the nodes that may now be stopped.
     pub(super) fn repeat_commands(&mut self, world: &mut World, table: &Table) -> Vec<usize> {
-        if let Some(mode) = self.mode.filter(|mode| *mode != table.mode)
-            && let Some(node) = world.any_node(None)
+        if let Some(mode) = self.requested_mode.filter(|mode| *mode != table.mode)
+            && let Some(node) = world.random_responsive_node(None)
         {
             switch(world, node, &SwitchOrder::to(mode));
         }
@@ -121,17 +121,17 @@ impl Departure {
                 let is_empty = world.host(node).is_some_and(|it| it.data_shards().next().is_none());
                 if is_empty && departure::is_drained(table, id) && table.nodes.len() > 1 {
                     world.with_host(node, |host| host.request_without_reply(Request::Leave));
-                    *self = Self::Left { since: now, known_since: None };
+                    *self = Self::Leaving { since: now, known_since: None };
                 }
             }
             // The table does not mark the node as draining yet.
             Self::Draining => {
                 let Some((overview, _)) = collect_status(world, node) else { return false };
                 world.with_host(node, |host| {
-                    host.edit(|table| _ = departure::begin(table, &overview))
+                    host.edit(|table| _ = departure::begin_drain(table, &overview))
                 });
             }
-            Self::Left { since, known_since } => {
+            Self::Leaving { since, known_since } => {
                 let control = |node: usize| world.host(node).and_then(|host| host.shard(CONTROL));
                 let knows_departure = |shard: &Shard| {
                     shard
@@ -148,11 +148,11 @@ impl Departure {
                 {
                     return true;
                 }
-                *self = Self::Left {
+                *self = Self::Leaving {
                     since,
                     known_since: may_stop.then_some(known_since.unwrap_or(now)),
                 };
-                if !may_stop && now.since(since) > LEAVE_TIME {
+                if !may_stop && now.since(since) > LEAVE_TIMEOUT {
                     world.with_host(node, |host| host.request_without_reply(Request::Stay));
                     *self = Self::Draining;
                 }

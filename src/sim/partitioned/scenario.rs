@@ -183,8 +183,8 @@ impl Scenario {
         let mut rng = fastrand::Rng::with_seed(seed ^ XxHash3_64::oneshot(self.name.as_bytes()));
         let replicas = [1, 2, 3, 3][rng.usize(..4)].max(self.replicas_min);
         // Drawn even if it is not used, so that a replay with `--nodes` is the same run.
-        let drawn = rng.usize(replicas..=5);
-        let nodes = nodes.unwrap_or(drawn).max(1);
+        let drawn_node_count = rng.usize(replicas..=5);
+        let nodes = nodes.unwrap_or(drawn_node_count).max(1);
         let layout = Layout::new(rng.usize(1..=6), replicas.min(nodes)).expect("both are small");
         let latency = Duration::from_micros(rng.u64(100..10_000));
         let (jitter, loss) = (latency.mul_f64(rng.f64()), [0.0, 0.0, 0.02][rng.usize(..3)]);
@@ -201,7 +201,7 @@ impl Scenario {
         let mut builder = ScriptBuilder { rng, script };
         (self.draw)(&mut builder);
         let Script { plan, setup, orders, starts_unformed, .. } = &mut builder.script;
-        (setup.varies_forms, setup.level) = (true, recent_level(seed));
+        (setup.wraps_commands, setup.level) = (true, recent_level(seed));
         setup.is_always_strong = setup.consistency_flag == Some(Mode::Strong)
             && !orders.iter().any(|(_, order)| matches!(order, OperatorOrder::Switch(_)));
         setup.draw_wrong_clock(plan);
@@ -258,11 +258,13 @@ impl ScriptBuilder {
     fn add_joins_and_leaves(&mut self) -> &mut Self {
         self.add_joins(1..=3);
         let initial_members = self.script.setup.initial_members;
-        let spare = self.script.plan.nodes - self.script.layout.replicas();
-        let first = self.rng.usize(..initial_members);
-        for node in 0..self.rng.usize(..=spare.min(initial_members).min(2)) {
+        let spare_node_count = self.script.plan.nodes - self.script.layout.replicas();
+        let first_leaver = self.rng.usize(..initial_members);
+        for offset in 0..self.rng.usize(..=spare_node_count.min(initial_members).min(2)) {
             let at = self.random_time();
-            self.script.orders.push((at, OperatorOrder::Leave((first + node) % initial_members)));
+            self.script
+                .orders
+                .push((at, OperatorOrder::Leave((first_leaver + offset) % initial_members)));
         }
         self
     }
@@ -288,8 +290,8 @@ impl ScriptBuilder {
         for _ in 0..self.rng.usize(1..5) {
             let (at, one, other) = (self.random_time(), self.any_node(), self.any_node());
             match self.rng.u8(..3) {
-                0 => self.add_outage(at, cut(one, other), Act::Heal),
-                1 => self.add_outage(at, self.isolation(vec![one, other]), Act::Heal),
+                0 => self.add_outage(at, link_cut(one, other), Act::Heal),
+                1 => self.add_outage(at, self.isolating_cut(vec![one, other]), Act::Heal),
                 _ => {
                     let until = at + MS * self.rng.u32(..2_000);
                     self.script
@@ -316,7 +318,7 @@ impl ScriptBuilder {
     fn add_retired_absence(&mut self) -> &mut Self {
         let (at, node) =
             (self.random_time() / 3, self.rng.usize(..self.script.setup.initial_members));
-        let act = if self.rng.bool() { Act::Crash(node) } else { self.isolation(vec![node]) };
+        let act = if self.rng.bool() { Act::Crash(node) } else { self.isolating_cut(vec![node]) };
         let retired_at = at + self.random_time() / 3;
         self.script.plan.acts.push((at, act));
         self.script.orders.push((retired_at, OperatorOrder::Retire(node)));
@@ -329,7 +331,7 @@ impl ScriptBuilder {
         let (at, node) =
             (self.random_time() / 3, self.rng.usize(..self.script.setup.initial_members));
         self.script.plan.faults_end += 5_000 * MS;
-        let isolation = self.isolation(vec![node]);
+        let isolation = self.isolating_cut(vec![node]);
         self.script.plan.acts.push((at, isolation));
         self.script.orders.extend([
             (at + 1_000 * MS, OperatorOrder::Retire(node)),
@@ -378,7 +380,7 @@ impl ScriptBuilder {
     fn add_long_outage(&mut self) {
         self.add_joins(1..=2);
         let (at, one, other) = (self.random_time() / 2, self.any_node(), self.any_node());
-        let act = if self.rng.u8(..3) == 0 { Act::Crash(one) } else { cut(one, other) };
+        let act = if self.rng.u8(..3) == 0 { Act::Crash(one) } else { link_cut(one, other) };
         self.script.plan.acts.push((at, act));
         self.script.plan.faults_end = at + 40_000 * MS;
     }
@@ -390,7 +392,7 @@ impl ScriptBuilder {
     }
 
     /// Returns the act that cuts the links between these nodes and all others.
-    fn isolation(&self, side: Vec<usize>) -> Act {
+    fn isolating_cut(&self, side: Vec<usize>) -> Act {
         let to = (0..self.script.plan.nodes).filter(|node| !side.contains(node)).collect();
         Act::Cut { from: side, to, one_way: false }
     }
@@ -405,7 +407,7 @@ impl ScriptBuilder {
     }
 }
 
-fn cut(one: usize, other: usize) -> Act {
+fn link_cut(one: usize, other: usize) -> Act {
     Act::Cut { from: vec![one], to: vec![other], one_way: false }
 }
 

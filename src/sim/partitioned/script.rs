@@ -43,7 +43,7 @@ impl Script {
     pub(super) fn new(name: &str, seed: u64, nodes: usize, layout: Layout, link: Link) -> Self {
         let settings =
             Settings { roster: true, durability: Durability::Interval, ..Settings::default() };
-        let plan = Plan::idle(name, seed, nodes, settings, Wires::Uniform(Arc::new(link)));
+        let plan = Plan::without_acts(name, seed, nodes, settings, Wires::Uniform(Arc::new(link)));
         // Even seeds keep no backlog, so that a retired member has to resync when it returns.
         let backlog_size = seed.is_multiple_of(2).then_some(0);
         let setup =

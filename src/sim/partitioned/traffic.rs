@@ -13,7 +13,7 @@ use crate::protocol::wire::outcome::Token;
 use crate::sim::plan::id_of;
 use crate::sim::requests::{ClientReply, Command};
 use crate::sim::setup::Setup;
-use crate::sim::world::{World, number_of};
+use crate::sim::world::{World, index_of};
 
 /// The maximum number of nodes, because the network model needs memory for each pair.
 const NODES_MAX: usize = 2_000;
@@ -74,16 +74,16 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
     }
     let link = Link { latency: Duration::from_micros(500), ..Link::default() };
     let Script { plan, setup, .. } = Script::new("traffic", seed, nodes, layout, link);
-    let stored = Arc::new(plan_table(nodes, layout));
-    let setup = Setup { fixed_table: Some(Arc::clone(&stored)), initial_members: 0, ..setup };
+    let stored_table = Arc::new(plan_table(nodes, layout));
+    let setup = Setup { fixed_table: Some(Arc::clone(&stored_table)), initial_members: 0, ..setup };
     let keeps_sent_messages = false;
     let mut world = World::with_setup(plan, setup, keeps_sent_messages);
     (0..nodes).for_each(|node| world.start(node));
     let mut rng = fastrand::Rng::with_seed(seed);
     let writes: Vec<_> = (0..WRITES).map(|it| (rng.usize(..nodes), format!("key{it}"))).collect();
     // Connect only what is needed: each shard's replicas to each other, and to the nodes that write to the shard.
-    for (shard, placement) in stored.table.placements() {
-        let replicas = || placement.nodes().map(number_of);
+    for (shard, placement) in stored_table.table.placements() {
+        let replicas = || placement.nodes().map(index_of);
         let writers = writes.iter().filter(|(_, key)| layout.shard_of(key.as_bytes()) == shard);
         for one in writers.map(|(node, _)| *node).chain(replicas()) {
             replicas().for_each(|other| world.reevaluate_link(one, other));
@@ -91,37 +91,37 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
     }
     run_for(&mut world, WARM_UP);
     world.reset_tally();
-    let mut acknowledged = 0;
+    let mut acknowledged_count = 0;
     for (number, (node, key)) in writes.iter().enumerate() {
         let set = (Token(number as u64), Command::new(["SET", key, "value"]));
         world.with_host(*node, |host| host.submit(vec![set]));
-        acknowledged += run_for(&mut world, WRITE_INTERVAL);
+        acknowledged_count += run_for(&mut world, WRITE_INTERVAL);
     }
     let pushes = world.tally().of("push").messages;
-    Ok(Traffic { writes: acknowledged, pushes, routed: world.routed.messages })
+    Ok(Traffic { writes: acknowledged_count, pushes, routed: world.routed_tally.messages })
 }
 
 /// The table of a cluster that has formed with these nodes.
 fn plan_table(nodes: usize, layout: Layout) -> StoredTable {
     let up: BTreeSet<_> = (0..nodes).map(id_of).collect();
-    let mut stored = StoredTable::default();
-    stored.table.nodes.extend(up.iter().map(|node| (*node, NodeEntry::default())));
-    planner::plan(&mut stored.table, layout, &up);
-    for placement in &mut stored.table.shards {
+    let mut stored_table = StoredTable::default();
+    stored_table.table.nodes.extend(up.iter().map(|node| (*node, NodeEntry::default())));
+    planner::plan(&mut stored_table.table, layout, &up);
+    for placement in &mut stored_table.table.shards {
         // The shard takes requests, and has reached the table's mode.
         (placement.is_open, placement.is_settled) = (true, true);
     }
-    stored
+    stored_table
 }
 
 /// Runs the world for `time`. Returns how many writes were acknowledged since the last call.
 fn run_for(world: &mut World, time: Duration) -> u64 {
-    let (end, mut acknowledged) = (world.now() + time, 0);
+    let (end, mut acknowledged_count) = (world.now() + time, 0);
     loop {
         let replies = world.effects.client_replies.drain(..);
-        acknowledged +=
+        acknowledged_count +=
             replies.filter(|(_, it)| matches!(it, ClientReply::Answer(_, Some(_)))).count() as u64;
-        let Some(event) = world.next_event(end) else { return acknowledged };
+        let Some(event) = world.next_event(end) else { return acknowledged_count };
         world.perform_event(event);
     }
 }

@@ -5,7 +5,7 @@
 //! switching the mode, and polls the cluster's status.
 //!
 //! The generic `Trial` runs the world, one step (one event) at a time. It calls the hooks of `PartitionedChecker`,
-//! which is its field `checks`. A check that fails returns a `Violation`, the checker's name and a description, which
+//! which is its field `checker`. A check that fails returns a `Violation`, the checker's name and a description, which
 //! `to_fault` turns into the trial's `Fault`.
 
 mod trace;
@@ -36,16 +36,16 @@ use crate::sim::defect::Defect;
 use crate::sim::disk::SYNC_INTERVAL;
 use crate::sim::guarantees::GuaranteeChecker;
 use crate::sim::happening::{Happening, SimEvent, Timer};
-use crate::sim::host::Report;
+use crate::sim::host::PlacementReport;
 use crate::sim::linearizable::Action;
 use crate::sim::plan::Act;
-use crate::sim::records::Orphans;
+use crate::sim::records::ExcusedWrites;
 use crate::sim::requests::ClientReply;
 use crate::sim::schedule::to_u32;
 use crate::sim::story::Story;
 use crate::sim::streams;
 use crate::sim::trial::{Trial, TrialChecker, Verdict, run_with_checker};
-use crate::sim::world::{World, number_of};
+use crate::sim::world::{World, index_of};
 
 /// How often the operator acts, and how often the trial checks whether the cluster is at rest.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,7 +59,7 @@ const THINK_TIME_MAX: Duration = Duration::from_millis(80);
 
 /// The longest delay from a step of a move to the crash that it triggers, and the longest downtime after that crash.
 const MOVE_CRASH_DELAY_MAX: Duration = Duration::from_millis(150);
-const MOVE_CRASH_TIME_MAX: Duration = Duration::from_millis(1_500);
+const MOVE_CRASH_DOWNTIME_MAX: Duration = Duration::from_millis(1_500);
 
 /// The clients, the operator and the checkers' state of one run.
 struct PartitionedChecker<'a> {
@@ -82,10 +82,10 @@ struct PartitionedChecker<'a> {
     vectors_at_leave: BTreeMap<(usize, ShardId), VersionVector>,
     /// If a node crashes in this step and may lose acknowledged writes: its replicas' version vectors just before the
     /// crash.
-    crashed_vectors: Vec<(ShardId, VersionVector)>,
+    vectors_before_crash: Vec<(ShardId, VersionVector)>,
     /// The last mode that all shards reached, and how often it has changed.
-    mode: Option<Mode>,
-    switches: usize,
+    settled_mode: Option<Mode>,
+    switch_count: usize,
 }
 
 pub(super) fn run(script: &Script, story: Option<&mut Story>) -> Verdict {
@@ -100,9 +100,9 @@ pub(super) fn run(script: &Script, story: Option<&mut Story>) -> Verdict {
         is_under_load: false,
         status_checker: StatusChecker::default(),
         vectors_at_leave: BTreeMap::new(),
-        crashed_vectors: Vec::new(),
-        mode: None,
-        switches: 0,
+        vectors_before_crash: Vec::new(),
+        settled_mode: None,
+        switch_count: 0,
     };
     let keeps_sent_messages = false;
     let world = World::with_setup(script.plan.clone(), script.setup.clone(), keeps_sent_messages);
@@ -113,7 +113,7 @@ impl TrialChecker for PartitionedChecker<'_> {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
         let result = trial.run_script();
         if trial.is_traced() {
-            let lines = trace::end(&trial.world, &trial.checks.clients.records.all);
+            let lines = trace::end(&trial.world, &trial.checker.clients.records.all);
             lines.into_iter().for_each(|line| trial.trace(|_| line));
         }
         result
@@ -128,8 +128,8 @@ impl TrialChecker for PartitionedChecker<'_> {
     }
 
     fn after(trial: &mut Trial<'_, Self>, replies: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
-        trial.observe(replies).map_err(|violation| trial.to_fault(violation))?;
-        trial.checks.clients.records.assign_periods(&trial.world);
+        trial.process_step_results(replies).map_err(|violation| trial.to_fault(violation))?;
+        trial.checker.clients.records.assign_periods(&trial.world);
         Ok(())
     }
 
@@ -139,10 +139,10 @@ impl TrialChecker for PartitionedChecker<'_> {
                 return trial.poll_operator().map_err(|violation| trial.to_fault(violation));
             }
             Timer::Order(number) => {
-                let (_, order) = trial.checks.script.orders[number as usize];
+                let (_, order) = trial.checker.script.orders[number as usize];
                 trial.give_order(order);
             }
-            Timer::Client(client) => trial.checks.send_next(&mut trial.world, client as usize),
+            Timer::Client(client) => trial.checker.send_next(&mut trial.world, client as usize),
             Timer::Stream | Timer::Pipeline(_) | Timer::Guarantee => {}
         }
         Ok(())
@@ -151,12 +151,13 @@ impl TrialChecker for PartitionedChecker<'_> {
     fn count(&self, verdict: &mut Verdict) {
         let records = &self.clients.records;
         verdict.died = records.all.iter().filter(|record| record.is_lost_in_crash).count();
-        (verdict.writes, verdict.switches) = (records.writes(), self.switches);
+        (verdict.writes, verdict.switches) =
+            (records.acknowledged_write_count(), self.switch_count);
     }
 }
 
 impl PartitionedChecker<'_> {
-    /// Records that a node is about to crash. After the step, `observe` marks the writes of which it had the last copy
+    /// Records that a node is about to crash. After the step, `process_step_results` marks the writes of which it had the last copy
     /// as lost.
     fn on_crash(&mut self, world: &World, node: usize, may_lose_writes: bool) {
         let shards = world
@@ -164,7 +165,8 @@ impl PartitionedChecker<'_> {
             .filter(|_| may_lose_writes)
             .into_iter()
             .flat_map(|it| it.data_shards());
-        self.crashed_vectors = shards.map(|(id, shard)| (id, shard.vector().clone())).collect();
+        self.vectors_before_crash =
+            shards.map(|(id, shard)| (id, shard.vector().clone())).collect();
         self.operator.on_crash(node);
     }
 
@@ -192,60 +194,60 @@ impl PartitionedChecker<'_> {
 
 impl Trial<'_, PartitionedChecker<'_>> {
     fn run_script(&mut self) -> Result<(), Fault> {
-        let script = self.checks.script;
+        let script = self.checker.script;
         self.world.set_timer(Time::START, Timer::Operator);
         if !script.starts_unformed {
             self.preload()?;
         }
-        let begin = self.world.now();
-        self.checks.is_under_load = true;
-        self.world.begin_load(begin.since(Time::START));
+        let load_start = self.world.now();
+        self.checker.is_under_load = true;
+        self.world.begin_load(load_start.since(Time::START));
         // These three are extra clients, each with checks of its own: one appends to a Redis stream, one tests strong
         // mode's guarantees on locks and given-up writes, and one tests the order within pipelines.
-        self.streams.start(&mut self.world);
+        self.stream_client.start(&mut self.world);
         GuaranteeChecker::start(&mut self.world);
-        self.pipelines.start(&mut self.world);
-        for (number, (after, _)) in script.orders.iter().enumerate() {
-            self.world.set_timer(begin + *after, Timer::Order(to_u32(number)));
+        self.pipeline_clients.start(&mut self.world);
+        for (number, (delay, _)) in script.orders.iter().enumerate() {
+            self.world.set_timer(load_start + *delay, Timer::Order(to_u32(number)));
         }
         self.run_until(self.world.faults_end())?;
-        self.checks.is_under_load = false;
+        self.checker.is_under_load = false;
         // If the cluster does not come to rest, a wrong reply may be the cause. So check the replies before reporting
         // that.
-        let rest_result = self.wait_until(Self::check_rest);
-        replies::check(script, &self.checks.clients.records).map_err(|it| self.to_fault(it))?;
+        let rest_result = self.wait_until(Self::check_at_rest);
+        replies::check(script, &self.checker.clients.records).map_err(|it| self.to_fault(it))?;
         rest_result?;
         self.record_convergence();
         // Read every key at every node.
-        let records = &self.checks.clients.records.all;
+        let records = &self.checker.clients.records.all;
         let keys: BTreeSet<_> = records.iter().map(|it| it.key().to_owned()).collect();
         let reads: Vec<_> = keys.into_iter().map(|key| (vec![key], Action::Read)).collect();
         let first_final_read = records.len();
         for node in self.world.hosts().map(|(node, _)| node).collect::<Vec<_>>() {
             self.send_and_wait(node, reads.clone())?;
         }
-        self.check_outcome(first_final_read).map_err(|violation| self.to_fault(violation))
+        self.run_final_checks(first_final_read).map_err(|violation| self.to_fault(violation))
     }
 
     /// Lets the cluster form, and stores keys durably at all their replicas.
     fn preload(&mut self) -> Result<(), Fault> {
-        self.wait_until(Self::check_rest)?;
+        self.wait_until(Self::check_at_rest)?;
         let keys = (0..PRELOADED_KEYS)
             .flat_map(|it| [READ_ONLY, DELETE_ONLY].map(|prefix| format!("{prefix}{it}")));
         self.send_and_wait(0, keys.map(|key| (vec![key.clone()], Action::Write(key))).collect())?;
         if let Some(failed) =
-            self.checks.clients.records.all.iter().find(|it| !it.is_acknowledged())
+            self.checker.clients.records.all.iter().find(|it| !it.is_acknowledged())
         {
             return Err(self.to_fault(("served", failed.to_string())));
         }
-        self.wait_until(Self::check_rest)?;
+        self.wait_until(Self::check_at_rest)?;
         self.run_until(self.world.now() + 2 * SYNC_INTERVAL)
     }
 
     /// Sends a pipeline from a new client, and waits for the replies.
     fn send_and_wait(&mut self, node: usize, requests: Vec<Request>) -> Result<(), Fault> {
-        let client = self.checks.clients.connect(&self.world, node);
-        self.checks.fixed_pipeline = Some(requests);
+        let client = self.checker.clients.connect(&self.world, node);
+        self.checker.fixed_pipeline = Some(requests);
         self.step(SimEvent::Timer(Timer::Client(to_u32(client))))?;
         self.wait_until(Self::check_answered)
     }
@@ -261,13 +263,13 @@ impl Trial<'_, PartitionedChecker<'_>> {
     }
 
     /// Fails with the reason why the cluster is not at rest, or why the operator or a client still waits.
-    fn check_rest(&self) -> Result<(), String> {
-        let PartitionedChecker { script, operator, latest_table, .. } = &self.checks;
+    fn check_at_rest(&self) -> Result<(), String> {
+        let PartitionedChecker { script, operator, latest_table, .. } = &self.checker;
         rest::check(&self.world, script.layout, &latest_table.table)?;
-        if operator.is_busy(&self.world) {
+        if operator.has_pending_departure(&self.world) {
             return Err("a node has not left".to_owned());
         }
-        match operator.mode.or(script.setup.consistency_flag) {
+        match operator.requested_mode.or(script.setup.consistency_flag) {
             Some(mode) if mode != latest_table.table.mode => Err(format!("the mode is not {mode}")),
             _ => self.check_answered(),
         }
@@ -276,21 +278,22 @@ impl Trial<'_, PartitionedChecker<'_>> {
     /// Runs the checks at the end of the trial. They examine the final reads, which begin at the request with the index
     /// `first_final_read`, all replies, and each serving replica's copy of the Redis stream that `sim::streams` appends
     /// to.
-    fn check_outcome(&mut self, first_final_read: usize) -> Result<(), Violation> {
+    fn run_final_checks(&mut self, first_final_read: usize) -> Result<(), Violation> {
         let (world, PartitionedChecker { script, clients, latest_table, .. }) =
-            (&self.world, &mut self.checks);
+            (&self.world, &mut self.checker);
         let shards = world.hosts().flat_map(|(_, host)| host.data_shards());
-        let orphans = Orphans::of(&world.setup, shards.map(|(_, shard)| shard));
+        let orphans = ExcusedWrites::from_orphans(&world.setup, shards.map(|(_, shard)| shard));
         outcome::check(&clients.records.all, first_final_read, &orphans)?;
         replies::check(script, &clients.records)?;
         let id = script.layout.shard_of(streams::KEY.as_bytes());
         let serving = latest_table.table.placement(id).into_iter().flat_map(|it| it.serving());
-        let mut replicas = serving.filter_map(|node| world.host(number_of(node))?.shard(id));
-        replicas.try_for_each(|it| self.streams.check(world, it).map_err(|why| ("stream", why)))
+        let mut replicas = serving.filter_map(|node| world.host(index_of(node))?.shard(id));
+        replicas
+            .try_for_each(|it| self.stream_client.check(world, it).map_err(|why| ("stream", why)))
     }
 
-    fn to_fault(&self, (checker, what): Violation) -> Fault {
-        self.fault(None, checker, what)
+    fn to_fault(&self, (check_name, what): Violation) -> Fault {
+        self.new_fault(None, check_name, what)
     }
 
     /// Lets the operator repeat the commands that have not taken effect yet, stops the nodes that have left, and checks
@@ -308,41 +311,44 @@ impl Trial<'_, PartitionedChecker<'_>> {
             }
         }
         for node in
-            self.checks.operator.repeat_commands(&mut self.world, &self.checks.latest_table.table)
+            self.checker.operator.repeat_commands(&mut self.world, &self.checker.latest_table.table)
         {
             self.trace(|_| format!("n{} has left and stops", node + 1));
-            self.world.remove(node);
+            self.world.destroy(node);
         }
         self.world.set_timer(self.world.now() + POLL_INTERVAL, Timer::Operator);
-        let mut members = nodes.filter(|node| !self.checks.operator.dismissed.contains(node));
-        let polled = members.find(|node| self.world.is_responsive(*node));
-        polled.map_or(Ok(()), |node| self.checks.status_checker.check(&self.world, node))
+        let mut members = nodes.filter(|node| !self.checker.operator.dismissed.contains(node));
+        let polled_node = members.find(|node| self.world.is_responsive(*node));
+        polled_node.map_or(Ok(()), |node| self.checker.status_checker.check(&self.world, node))
     }
 
     fn give_order(&mut self, order: OperatorOrder) {
         self.trace(|_| trace::order(order));
         match order {
-            OperatorOrder::Leave(node) => self.checks.operator.leave(node),
-            OperatorOrder::Retire(node) => self.checks.operator.retire(&mut self.world, node),
-            OperatorOrder::Switch(mode) => self.checks.operator.mode = Some(mode),
+            OperatorOrder::Leave(node) => self.checker.operator.leave(node),
+            OperatorOrder::Retire(node) => self.checker.operator.retire(&mut self.world, node),
+            OperatorOrder::Switch(mode) => self.checker.operator.requested_mode = Some(mode),
             OperatorOrder::Destroy(node) => {
                 let may_lose_writes = true;
-                self.checks.on_crash(&self.world, node, may_lose_writes);
-                self.world.remove(node);
-                self.checks.operator.on_destroyed(node);
+                self.checker.on_crash(&self.world, node, may_lose_writes);
+                self.world.destroy(node);
+                self.checker.operator.on_destroyed(node);
             }
         }
     }
 
     /// Processes the results of a step. It marks the writes that a crash has lost, connects clients to restarted nodes,
     /// and handles replies, new placement tables and deleted replicas.
-    fn observe(&mut self, replies: Vec<(Token, ClientReply)>) -> Result<(), Violation> {
-        let (world, checker) = (&mut self.world, &mut self.checks);
-        let crashed_vectors = std::mem::take(&mut checker.crashed_vectors);
+    fn process_step_results(
+        &mut self,
+        replies: Vec<(Token, ClientReply)>,
+    ) -> Result<(), Violation> {
+        let (world, checker) = (&mut self.world, &mut self.checker);
+        let vectors_before_crash = std::mem::take(&mut checker.vectors_before_crash);
         copies::mark_lost_writes(
             world,
             checker.script.layout,
-            crashed_vectors,
+            vectors_before_crash,
             &mut checker.clients.records.all,
         );
         for node in 0..world.plan().nodes {
@@ -355,7 +361,8 @@ impl Trial<'_, PartitionedChecker<'_>> {
                 checker.schedule_next(world, client);
             }
         }
-        for (event, (node, shard)) in world.output().events.iter().zip(&world.effects.sources) {
+        for (event, (node, shard)) in world.output().events.iter().zip(&world.effects.event_sources)
+        {
             // The replica has written the roster entry with which it leaves.
             if let Event::Enrolled { state: State::Left, .. } = event
                 && let Some(replica) = world.host(*node).and_then(|host| host.shard(*shard))
@@ -367,45 +374,45 @@ impl Trial<'_, PartitionedChecker<'_>> {
             trace::events(&self.world).into_iter().for_each(|line| self.trace(|_| line));
         }
         replies.into_iter().try_for_each(|(token, reply)| self.on_reply(token, reply))?;
-        for report in std::mem::take(&mut self.world.effects.reports) {
+        for report in std::mem::take(&mut self.world.effects.placement_reports) {
             match report {
-                Report::Table(stored) => self.on_table(stored)?,
-                Report::Deleted(replica) => self.on_replica_deleted(&replica)?,
+                PlacementReport::Table(stored) => self.on_table(stored)?,
+                PlacementReport::Deleted(replica) => self.on_replica_deleted(&replica)?,
             }
         }
         Ok(())
     }
 
     fn on_reply(&mut self, token: Token, mut reply: ClientReply) -> Result<(), Violation> {
-        let (records, record_index) = (&mut self.checks.clients.records, token.0 as usize);
+        let (records, record_index) = (&mut self.checker.clients.records, token.0 as usize);
         // An injected bug, to test the checkers.
-        if self.world.setup.has(Defect::AnswersNilForErrors)
+        if self.world.setup.has_defect(Defect::AnswersNilForErrors)
             && !matches!(reply, ClientReply::Answer(..))
             && records.all[record_index].operation.action == Action::Read
         {
             reply = ClientReply::Answer(Answer::Nil, None);
         }
-        let pending =
+        let first_record =
             records.on_reply(self.world.now(), token, &reply).map_err(|why| ("reply", why))?;
-        pending.ok_or_else(|| ("reply", "a request was answered twice".to_owned()))?;
+        first_record.ok_or_else(|| ("reply", "a request was answered twice".to_owned()))?;
         let client = records.all[record_index].operation.client;
-        let node = self.checks.clients.node_of(&self.world, client).unwrap_or_default();
+        let node = self.checker.clients.node_of(&self.world, client).unwrap_or_default();
         self.trace(|checker| {
             format!("n{} {}", node + 1, checker.clients.records.all[record_index])
         });
-        if self.checks.clients.on_reply(client) {
-            self.checks.schedule_next(&mut self.world, client);
+        if self.checker.clients.on_reply(client) {
+            self.checker.schedule_next(&mut self.world, client);
         }
         Ok(())
     }
 
     fn on_replica_deleted(&mut self, replica: &Shard) -> Result<(), Violation> {
-        let (node, shard) = (number_of(replica.config().node), replica.config().shard);
+        let (node, shard) = (index_of(replica.config().node), replica.config().shard);
         self.trace(|_| format!("n{} deletes its replica of shard {shard}", node + 1));
         let PartitionedChecker {
             script, clients, operator, latest_table, vectors_at_leave, ..
-        } = &mut self.checks;
-        let required =
+        } = &mut self.checker;
+        let required_writes =
             vectors_at_leave.remove(&(node, shard)).unwrap_or_else(|| replica.vector().clone());
         copies::check_deletion(
             &self.world,
@@ -413,7 +420,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
             &latest_table.table,
             operator,
             replica,
-            &required,
+            &required_writes,
             &clients.records.all,
         )
     }
@@ -421,30 +428,31 @@ impl Trial<'_, PartitionedChecker<'_>> {
     /// Records a placement table if it is new, and counts a completed mode switch. If the table advances a shard's
     /// move, this may schedule a crash of one of that shard's nodes, to test that step of the move.
     fn on_table(&mut self, stored: Arc<StoredTable>) -> Result<(), Violation> {
-        if stored.table.version <= self.checks.latest_table.table.version {
+        if stored.table.version <= self.checker.latest_table.table.version {
             return Ok(());
         }
-        let before = std::mem::replace(&mut self.checks.latest_table, Arc::clone(&stored));
-        self.trace(|_| trace::table(&before.table, &stored.table));
-        let (world, checker, table) = (&mut self.world, &mut self.checks, &stored.table);
+        let previous = std::mem::replace(&mut self.checker.latest_table, Arc::clone(&stored));
+        self.trace(|_| trace::table(&previous.table, &stored.table));
+        let (world, checker, table) = (&mut self.world, &mut self.checker, &stored.table);
         if let Some(mode) =
             table.settled_mode().filter(|_| table.shards.iter().any(|it| it.is_open))
         {
-            checker.switches +=
-                usize::from(checker.mode.replace(mode).is_some_and(|old| old != mode));
+            checker.switch_count +=
+                usize::from(checker.settled_mode.replace(mode).is_some_and(|old| old != mode));
         }
-        let moved = table.shards.iter().find(|it| it.changed_in == table.version && it.is_moving());
+        let moved_placement =
+            table.shards.iter().find(|it| it.changed_in == table.version && it.is_moving());
         if let Some(placement) =
-            moved.filter(|_| checker.rng.f64() < checker.script.move_crash_probability)
+            moved_placement.filter(|_| checker.rng.f64() < checker.script.move_crash_probability)
             && let Some((node, _)) = checker.rng.choice(&placement.members)
         {
             let crash_at = world.now() + MOVE_CRASH_DELAY_MAX.mul_f64(checker.rng.f64());
-            let start_at = crash_at + MOVE_CRASH_TIME_MAX.mul_f64(checker.rng.f64());
+            let start_at = crash_at + MOVE_CRASH_DOWNTIME_MAX.mul_f64(checker.rng.f64());
             if checker.is_under_load && crash_at < world.faults_end() {
-                world.add_act(crash_at, Act::Crash(number_of(*node)));
-                world.add_act(start_at, Act::Restart(number_of(*node)));
+                world.add_act(crash_at, Act::Crash(index_of(*node)));
+                world.add_act(start_at, Act::Restart(index_of(*node)));
             }
         }
-        copies::check_dropped_nodes(&before.table, table, &checker.operator)
+        copies::check_dropped_nodes(&previous.table, table, &checker.operator)
     }
 }

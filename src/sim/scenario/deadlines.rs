@@ -27,7 +27,13 @@ pub(super) fn deadlines(builder: &mut PlanBuilder) {
     builder.link.duplicate = [0.0, 0.2][builder.rng.usize(..2)];
     builder.link.reorder = [0.0, 0.3][builder.rng.usize(..2)];
     let (writes, keys) = (builder.rng.usize(1..40), builder.rng.usize(2..20));
-    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.5 });
+    builder.add_load(Load {
+        pipeline_count: writes,
+        key_count: keys,
+        padding_max: 5,
+        multi_key_share: 0.2,
+        delete_share: 0.5,
+    });
     let requests = builder.rng.usize(50..300);
     builder.add_expiry_load(requests, keys);
     let [crashes, restarts, splits, flaps, pauses]: [usize; 5] =

@@ -16,8 +16,14 @@ pub(super) fn deletes(builder: &mut PlanBuilder) {
     builder.link.loss = [0.0, 0.05, 0.2][builder.rng.usize(..3)];
     builder.link.duplicate = [0.0, 0.2][builder.rng.usize(..2)];
     builder.link.reorder = [0.0, 0.3][builder.rng.usize(..2)];
-    let (writes, keys) = (builder.rng.usize(50..250), builder.rng.usize(2..20));
-    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.5 });
+    let (pipeline_count, key_count) = (builder.rng.usize(50..250), builder.rng.usize(2..20));
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 5,
+        multi_key_share: 0.2,
+        delete_share: 0.5,
+    });
     let [crashes, splits, flaps, pauses]: [usize; 4] =
         [(); 4].map(|()| [0, 0, 1, 4][builder.rng.usize(..4)]);
     builder.add_crashes(crashes);
@@ -36,8 +42,14 @@ pub(super) fn absence(builder: &mut PlanBuilder) {
     builder.plan.faults_end = MS * builder.rng.u32(4_000..14_000);
     builder.link.loss = [0.0, 0.0, 0.1][builder.rng.usize(..3)];
     builder.link.reorder = [0.0, 0.3][builder.rng.usize(..2)];
-    let (writes, keys) = (builder.rng.usize(50..250), builder.rng.usize(2..15));
-    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.4 });
+    let (pipeline_count, key_count) = (builder.rng.usize(50..250), builder.rng.usize(2..15));
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 5,
+        multi_key_share: 0.2,
+        delete_share: 0.4,
+    });
     for _ in 0..builder.rng.usize(1..4) {
         builder.add_absence();
     }
@@ -51,8 +63,14 @@ pub(super) fn retire_in_partition(builder: &mut PlanBuilder) {
     builder.plan.settings.retire_after = MS * [300, 1_000, 100_000][builder.rng.usize(..3)];
     builder.plan.detection = MS * builder.rng.u32(100..600);
     builder.plan.faults_end = MS * builder.rng.u32(3_000..10_000);
-    let (writes, keys) = (builder.rng.usize(50..200), builder.rng.usize(2..15));
-    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.4 });
+    let (pipeline_count, key_count) = (builder.rng.usize(50..200), builder.rng.usize(2..15));
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 5,
+        multi_key_share: 0.2,
+        delete_share: 0.4,
+    });
     for _ in 0..builder.rng.usize(1..3) {
         let from = builder.some_nodes();
         let to: Vec<_> = (0..builder.plan.nodes).filter(|node| !from.contains(node)).collect();
@@ -60,8 +78,8 @@ pub(super) fn retire_in_partition(builder: &mut PlanBuilder) {
         let length = MS * builder.rng.u32(500..4_000);
         for _ in 0..builder.rng.usize(..8) {
             let (node, member) = (builder.any_node(), builder.any_node());
-            let when = at + length.mul_f64(builder.rng.f64());
-            builder.act(when, Act::Retire { node, member });
+            let retire_at = at + length.mul_f64(builder.rng.f64());
+            builder.act(retire_at, Act::Retire { node, member });
         }
         builder.act(at, Act::Cut { from, to, one_way: false });
         builder.act(at + length, Act::Heal);
@@ -76,8 +94,14 @@ pub(super) fn rebuild(builder: &mut PlanBuilder) {
     builder.plan.faults_end = MS * builder.rng.u32(2_000..10_000);
     builder.link.loss = [0.0, 0.05, 0.2][builder.rng.usize(..3)];
     builder.link.duplicate = [0.0, 0.2][builder.rng.usize(..2)];
-    let (writes, keys) = (builder.rng.usize(50..200), builder.rng.usize(2..20));
-    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.4 });
+    let (pipeline_count, key_count) = (builder.rng.usize(50..200), builder.rng.usize(2..20));
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 5,
+        multi_key_share: 0.2,
+        delete_share: 0.4,
+    });
     for _ in 0..builder.rng.usize(1..6) {
         builder.add_resync();
     }
@@ -106,10 +130,16 @@ pub(super) fn restored(builder: &mut PlanBuilder) {
         if builder.rng.bool() { Durability::Always } else { Durability::Interval };
     builder.plan.faults_end = MS * builder.rng.u32(2_000..12_000);
     builder.link.loss = [0.0, 0.0, 0.1][builder.rng.usize(..3)];
-    let (writes, keys) = (builder.rng.usize(50..250), builder.rng.usize(2..30));
-    builder.add_load(Load { writes, keys, padding_max: 5, batch_share: 0.2, delete_share: 0.3 });
+    let (pipeline_count, key_count) = (builder.rng.usize(50..250), builder.rng.usize(2..30));
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 5,
+        multi_key_share: 0.2,
+        delete_share: 0.3,
+    });
     for _ in 0..builder.rng.usize(1..4) {
-        builder.restore_old_copy();
+        builder.add_restore_of_old_copy();
     }
     // Restarts can also hit a reconnection or a resync.
     let times = builder.rng.usize(..4);
@@ -135,13 +165,19 @@ pub(super) fn returns(builder: &mut PlanBuilder) {
     builder.link.latency += MS * [0, 0, 100, 500][builder.rng.usize(..4)];
     builder.link.jitter = builder.link.latency / 100 * builder.rng.u32(..=100);
     builder.link.reorder = [0.0, 0.0, 0.3][builder.rng.usize(..3)];
-    let (writes, keys) = (builder.rng.usize(4..30), builder.rng.usize(1..4));
-    builder.add_load(Load { writes, keys, padding_max: 2, batch_share: 0.2, delete_share: 0.5 });
+    let (pipeline_count, key_count) = (builder.rng.usize(4..30), builder.rng.usize(1..4));
+    builder.add_load(Load {
+        pipeline_count,
+        key_count,
+        padding_max: 2,
+        multi_key_share: 0.2,
+        delete_share: 0.5,
+    });
     builder.make_load_bursty();
     for _ in 0..builder.rng.usize(1..4) {
         match builder.rng.usize(..6) {
             0 | 1 => builder.add_absence(),
-            2 => builder.restore_old_copy(),
+            2 => builder.add_restore_of_old_copy(),
             3 => builder.add_restarts(2),
             4 => builder.add_splits(1),
             _ => builder.add_resync(),
@@ -153,36 +189,36 @@ impl PlanBuilder {
     /// Moves all acts so far, which must be requests, into a few bursts, so that a light load has as many races as a
     /// heavy one.
     pub(super) fn make_load_bursty(&mut self) {
-        let moments: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.random_time()).collect();
+        let burst_starts: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.random_time()).collect();
         for (at, _) in &mut self.plan.acts {
-            let moment = moments[self.rng.usize(..moments.len())];
+            let burst_start = burst_starts[self.rng.usize(..burst_starts.len())];
             let offset = self.plan.settings.interval.mul_f64(2.0 * self.rng.f64());
-            *at = (moment + offset).min(self.plan.faults_end);
+            *at = (burst_start + offset).min(self.plan.faults_end);
         }
     }
 
     /// Cuts a node off for a while, during which it may be retired and may crash.
     pub(super) fn add_absence(&mut self) {
-        let away = self.any_node();
-        let others: Vec<_> = (0..self.plan.nodes).filter(|node| *node != away).collect();
+        let absent_node = self.any_node();
+        let others: Vec<_> = (0..self.plan.nodes).filter(|node| *node != absent_node).collect();
         let at = self.plan.faults_end.mul_f64(0.6 * self.rng.f64());
         let one_way = self.rng.f64() < 0.1;
-        self.act(at, Act::Cut { from: vec![away], to: others.clone(), one_way });
+        self.act(at, Act::Cut { from: vec![absent_node], to: others.clone(), one_way });
         let length = MS * self.rng.u32(500..5_000);
         if self.rng.bool() && !others.is_empty() {
             let node = others[self.rng.usize(..others.len())];
-            let when = at + length.mul_f64(self.rng.f64());
-            self.act(when, Act::Retire { node, member: away });
+            let retire_at = at + length.mul_f64(self.rng.f64());
+            self.act(retire_at, Act::Retire { node, member: absent_node });
         }
         if self.rng.f64() < 0.2 {
-            self.act(at + length / 2, Act::Crash(away));
-            self.act(at + length, Act::Restart(away));
+            self.act(at + length / 2, Act::Crash(absent_node));
+            self.act(at + length, Act::Restart(absent_node));
         }
         self.act(at + length, Act::Heal);
     }
 
     /// Replaces a node's disk by an old copy. Other nodes may restart before they reconnect to it.
-    fn restore_old_copy(&mut self) {
+    fn add_restore_of_old_copy(&mut self) {
         let node = self.any_node();
         let others: Vec<_> = (0..self.plan.nodes).filter(|other| *other != node).collect();
         let mut times: Vec<_> = (0..4).map(|_| self.random_time()).collect();

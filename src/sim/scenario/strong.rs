@@ -119,7 +119,7 @@ const RECOVERY_TIME: Duration = Duration::from_secs(6);
 const RETIREMENT_DELAY: Duration = Duration::from_millis(1_800);
 
 /// The number of crashes in `log-flip-flop`.
-const FLIP_FLOPS: usize = 100;
+const FLIP_FLOP_CRASHES: usize = 100;
 
 impl PlanBuilder {
     /// Sets up a cluster that can use strong mode, with an odd number of voters and possibly non-voting members.
@@ -155,18 +155,22 @@ impl PlanBuilder {
     /// Adds requests on a few keys. A key's first letter gives its use: `p` for plain values, `n` for counters, and `g`
     /// for `SET NX` and deletes.
     fn add_linearizable_load(&mut self, requests: usize) {
-        let keys = self.rng.usize(1..4);
+        let key_count = self.rng.usize(1..4);
         for number in 0..requests {
             let (at, node) = (self.random_time(), self.any_node());
-            let count = if self.rng.f64() < 0.1 { self.rng.usize(2..5) } else { 1 };
-            let request = |part: usize| {
-                let key_index = self.rng.usize(..keys);
-                let reads = self.rng.f64() < 0.4;
-                let value = format!("v{number}.{part}").into_bytes();
+            let pipeline_length = if self.rng.f64() < 0.1 { self.rng.usize(2..5) } else { 1 };
+            let request = |position: usize| {
+                let key_index = self.rng.usize(..key_count);
+                let is_read = self.rng.f64() < 0.4;
+                let value = format!("v{number}.{position}").into_bytes();
                 match self.rng.usize(..8) {
                     0 => {
                         let key = format!("n{key_index}").into_bytes();
-                        if reads { ClientRequest::Get(key) } else { ClientRequest::Increment(key) }
+                        if is_read {
+                            ClientRequest::Get(key)
+                        } else {
+                            ClientRequest::Increment(key)
+                        }
                     }
                     1 => {
                         let key = format!("g{key_index}").into_bytes();
@@ -178,11 +182,15 @@ impl PlanBuilder {
                     }
                     _ => {
                         let key = format!("p{key_index}").into_bytes();
-                        if reads { ClientRequest::Get(key) } else { ClientRequest::Set(key, value) }
+                        if is_read {
+                            ClientRequest::Get(key)
+                        } else {
+                            ClientRequest::Set(key, value)
+                        }
                     }
                 }
             };
-            let requests = (0..count).map(request).collect();
+            let requests = (0..pipeline_length).map(request).collect();
             self.act(at, Act::Ask { node, requests });
         }
     }
@@ -235,8 +243,13 @@ fn log_alone(builder: &mut PlanBuilder) {
             0 => {
                 builder.act(at, Act::Rebuild(node));
                 if builder.rng.bool() {
-                    let later = at + MS * builder.rng.u32(1..300);
-                    builder.add_outage(later, Act::Crash(node), Act::Restart(node), 1..1_000);
+                    let own_crash_at = at + MS * builder.rng.u32(1..300);
+                    builder.add_outage(
+                        own_crash_at,
+                        Act::Crash(node),
+                        Act::Restart(node),
+                        1..1_000,
+                    );
                 }
             }
             1 => {
@@ -306,12 +319,13 @@ fn log_busy(builder: &mut PlanBuilder) {
     builder.link.loss = [0.0, 0.0, 0.01][builder.rng.usize(..3)];
     builder.plan.faults_end = 6_000 * MS;
     for burst in 0..4 {
-        let (began, node) = (burst * 1_500 * MS, builder.any_node());
+        let (burst_start, node) = (burst * 1_500 * MS, builder.any_node());
         for number in 0..WRITES {
             let set = ClientRequest::Set(b"p0".to_vec(), format!("v{burst}.{number}").into_bytes());
-            builder.act(began + number * WRITE_INTERVAL, Act::Ask { node, requests: vec![set] });
+            builder
+                .act(burst_start + number * WRITE_INTERVAL, Act::Ask { node, requests: vec![set] });
         }
-        let at = began + builder.rng.u32(WRITES / 2..WRITES) * WRITE_INTERVAL;
+        let at = burst_start + builder.rng.u32(WRITES / 2..WRITES) * WRITE_INTERVAL;
         for _ in 0..builder.rng.usize(1..3) {
             let victim = builder.any_node();
             builder.add_outage(at, Act::Crash(victim), Act::Restart(victim), 1..500);
@@ -340,16 +354,16 @@ fn log_flip_flop(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Strong);
     builder.add_slow_disks();
     let mut at = 200 * MS;
-    for round in 0..FLIP_FLOPS {
+    for round in 0..FLIP_FLOP_CRASHES {
         let node = round % builder.plan.nodes;
-        let away = MS * builder.rng.u32(50..400);
+        let downtime = MS * builder.rng.u32(50..400);
         builder.act(at, Act::Crash(node));
-        builder.act(at + away, Act::Restart(node));
-        at += away + MS * builder.rng.u32(100..800);
+        builder.act(at + downtime, Act::Restart(node));
+        at += downtime + MS * builder.rng.u32(100..800);
     }
     builder.plan.faults_end = at;
     // Several requests fall into each outage.
-    builder.add_linearizable_load(10 * FLIP_FLOPS);
+    builder.add_linearizable_load(10 * FLIP_FLOP_CRASHES);
 }
 
 /// One voter bootstraps the log. The other nodes join one after another, and then all but one leave.
@@ -427,8 +441,8 @@ fn toggle_crash(builder: &mut PlanBuilder) {
     toggle(builder);
     // Add more switches, because many requests have no effect: the cluster is already in that mode, or their node is
     // down.
-    let more = builder.rng.usize(10..30);
-    builder.add_switches(more);
+    let extra_switches = builder.rng.usize(10..30);
+    builder.add_switches(extra_switches);
     // This scenario does not test the loss of unsynced eventual writes.
     builder.plan.settings.durability = Durability::Always;
     let (restarts, pauses) = (builder.rng.usize(..4), builder.rng.usize(..2));
@@ -463,10 +477,10 @@ fn toggle_without(builder: &mut PlanBuilder) {
         builder.act(at, Act::Crash(node));
     }
     // Switch once the absence has been detected.
-    let noticed = at + builder.plan.detection * 3;
+    let detected_at = at + builder.plan.detection * 3;
     let requests = vec![ClientRequest::Switch { to: Mode::Strong, without: vec![node] }];
-    builder.act(noticed, Act::Ask { node: requester, requests });
-    builder.plan.faults_end = builder.plan.faults_end.max(noticed + 2_000 * MS);
+    builder.act(detected_at, Act::Ask { node: requester, requests });
+    builder.plan.faults_end = builder.plan.faults_end.max(detected_at + 2_000 * MS);
     let times = builder.rng.usize(..3);
     builder.add_switches(times);
 }
@@ -543,7 +557,7 @@ fn voters_brief(builder: &mut PlanBuilder) {
 fn toggle_brief(builder: &mut PlanBuilder) {
     builder.set_up_in_either_mode();
     builder.plan.settings.durability = Durability::Always;
-    builder.shorten();
+    builder.shorten_run();
     builder.plan.settings.retire_after = MS * [1_000, 100_000][builder.rng.usize(..2)];
     let writes = builder.rng.usize(4..20);
     builder.add_single_writer_load(writes);
@@ -571,15 +585,15 @@ impl PlanBuilder {
             VoterLoss::EmptyDisk => {
                 self.act(at, Act::Crash(node));
                 self.act(at + 5 * MS, Act::Wipe(node));
-                let away = MS * self.rng.u32(10..500);
-                self.act(at + away.max(10 * MS), Act::Restart(node));
+                let downtime = MS * self.rng.u32(10..500);
+                self.act(at + downtime.max(10 * MS), Act::Restart(node));
             }
             VoterLoss::OldDisk => {
                 self.act(at, Act::Copy(node));
-                let later = at + MS * self.rng.u32(10..1_000);
-                self.act(later, Act::Crash(node));
-                self.act(later + 5 * MS, Act::BringBack(node));
-                self.act(later + 10 * MS, Act::Restart(node));
+                let crash_at = at + MS * self.rng.u32(10..1_000);
+                self.act(crash_at, Act::Crash(node));
+                self.act(crash_at + 5 * MS, Act::BringBack(node));
+                self.act(crash_at + 10 * MS, Act::Restart(node));
             }
             VoterLoss::Retired => {
                 self.act(at, Act::Crash(node));
@@ -591,7 +605,7 @@ impl PlanBuilder {
     }
 
     /// Makes the run cheap: its faults end within seconds, and messages are not encoded.
-    pub(super) fn shorten(&mut self) {
+    pub(super) fn shorten_run(&mut self) {
         self.plan.settings.interval = MS * [200, 500][self.rng.usize(..2)];
         self.plan.faults_end = MS * self.rng.u32(1_000..6_000);
         self.plan.encode = false;
@@ -599,7 +613,7 @@ impl PlanBuilder {
 
     /// Sets up a short run with a few bursts of requests.
     fn set_up_brief_run(&mut self) {
-        self.shorten();
+        self.shorten_run();
         let requests = self.rng.usize(5..30);
         self.add_linearizable_load(requests);
         self.make_load_bursty();

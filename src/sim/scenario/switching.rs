@@ -106,7 +106,7 @@ impl PlanBuilder {
     fn set_up_switch_among(&mut self, nodes_min: usize) {
         self.set_up_cluster(Mode::Eventual);
         self.plan.settings.durability = Durability::Always;
-        self.shorten();
+        self.shorten_run();
         self.plan.faults_end += 3_000 * MS;
         if self.plan.nodes < nodes_min {
             self.plan.nodes = self.nodes_wanted.unwrap_or(nodes_min);
@@ -159,8 +159,8 @@ impl PlanBuilder {
 
     /// Triggers `acts` at one of the first messages of a step of the switch.
     fn add_trigger(&mut self, step: Step, target: Whom, acts: Vec<(Duration, Act)>) {
-        let count = self.rng.usize(1..self.plan.nodes.max(2));
-        self.plan.turns.push(Turn { step, count, whom: target, acts });
+        let message_number = self.rng.usize(1..self.plan.nodes.max(2));
+        self.plan.turns.push(Turn { step, count: message_number, whom: target, acts });
     }
 
     fn random_step(&mut self) -> Step {
@@ -304,8 +304,8 @@ fn deletes(builder: &mut PlanBuilder) {
 /// A heavier load with reads at all nodes, across several switches.
 fn reads(builder: &mut PlanBuilder) {
     builder.set_up_switch();
-    let more = builder.rng.usize(50..200);
-    builder.add_mixed_load(more);
+    let extra_requests = builder.rng.usize(50..200);
+    builder.add_mixed_load(extra_requests);
     builder.add_switches(3);
     let kind = builder.rng.usize(..6);
     // Half of the runs get a restart or a partition.
@@ -389,14 +389,14 @@ fn trimmed(builder: &mut PlanBuilder) {
 fn majority(builder: &mut PlanBuilder) {
     builder.set_up_switch();
     let step = [Step::Drain, Step::Drained][builder.rng.usize(..2)];
-    let (fail_at, away) = (builder.short_delay(30), MS * builder.rng.u32(100..20_000));
+    let (fail_at, downtime) = (builder.short_delay(30), MS * builder.rng.u32(100..20_000));
     let mut acts = Vec::new();
     for node in 0..builder.plan.nodes.div_ceil(2) {
-        let later = fail_at + builder.short_delay(20);
-        acts.push((later, Act::Crash(node)));
-        acts.push((later + away, Act::Restart(node)));
+        let crash_at = fail_at + builder.short_delay(20);
+        acts.push((crash_at, Act::Crash(node)));
+        acts.push((crash_at + downtime, Act::Restart(node)));
     }
-    builder.plan.faults_end += away;
+    builder.plan.faults_end += downtime;
     builder.add_trigger(step, Whom::Member, acts);
     builder.add_more_switches();
 }
@@ -410,8 +410,8 @@ fn diverged_voters(builder: &mut PlanBuilder) {
         builder.act(Duration::ZERO, Act::Tell { node, counter: 1, value });
     }
     // Switch before the rounds detect the difference.
-    let (soon, node) = (MS * builder.rng.u32(1..300), builder.any_node());
+    let (switch_at, node) = (MS * builder.rng.u32(1..300), builder.any_node());
     let requests = vec![ClientRequest::Switch { to: Mode::Strong, without: Vec::new() }];
-    builder.act(soon, Act::Ask { node, requests });
+    builder.act(switch_at, Act::Ask { node, requests });
     builder.add_more_switches();
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Sent, World, number_of};
+use super::{Sent, World, index_of};
 use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::codec;
 use crate::protocol::message::{Envelope, Message};
@@ -30,16 +30,17 @@ impl World {
         self.effects.output.send = sends;
         let packets = std::mem::take(&mut self.effects.packets);
         self.send_packets(from, packets);
-        for (shard, outgoing) in std::mem::take(&mut self.effects.routed) {
-            let (to, frame) = (number_of(outgoing.to), Bytes::from(outgoing.message.encode(shard)));
+        for (shard, outgoing) in std::mem::take(&mut self.effects.routed_messages) {
+            let (to, frame) = (index_of(outgoing.to), Bytes::from(outgoing.message.encode(shard)));
             // `cut` splits off the message's large parts, and returns `None` if it has none.
-            let outline = self.outline(from, outgoing.message.cut(shard, &frame));
-            let offer = outline.and_then(|it| self.offer(from, to, &it));
+            let outline =
+                self.transfer_outline(from, outgoing.message.split_for_transfer(shard, &frame));
+            let offer = outline.and_then(|it| self.offer_frame(from, to, &it));
             let body = offer.unwrap_or_else(|| MessageBody::Routed(Arc::new(frame.into())));
-            self.routed.messages += 1;
-            self.routed.bytes += body.bytes() as u64;
+            self.routed_tally.messages += 1;
+            self.routed_tally.bytes += body.bytes() as u64;
             // Use the lane of consensus votes, as the server does for routed messages.
-            self.send(from, to, Lane::Vote, body);
+            self.send_on_link(from, to, Lane::Vote, body);
         }
     }
 
@@ -52,26 +53,27 @@ impl World {
         #[cfg(test)]
         if let Some(tamper) = &mut self.tamper
             && let Some(shard) = self.nodes[from].host.as_ref().and_then(|host| host.home())
-            && !tamper(shard, number_of(send.to[0]), &mut envelope)
+            && !tamper(shard, index_of(send.to[0]), &mut envelope)
         {
             return;
         }
         let (kind, frame) = (envelope.message.kind(), Bytes::from(codec::encode(&envelope)));
-        let outline =
-            self.outline(from, cut(&envelope, &frame)).map(|it| it.striped(&send.forwarders));
-        let lane = outline.as_ref().map_or(send.lane, |it| it.lane(send.lane));
+        let outline = self
+            .transfer_outline(from, cut(&envelope, &frame))
+            .map(|it| it.with_forwarders(&send.forwarders));
+        let lane = outline.as_ref().map_or(send.lane, |it| it.offer_lane(send.lane));
         let payload = Arc::new(Payload::new(envelope, frame, self.plan.encode));
-        for to in send.to.iter().map(|id| number_of(*id)) {
+        for to in send.to.iter().map(|id| index_of(*id)) {
             let whole_message = || Some(MessageBody::Replication(Arc::clone(&payload)));
             let Some(body) = outline
                 .as_ref()
-                .map_or_else(whole_message, |outline| self.offer(from, to, outline))
+                .map_or_else(whole_message, |outline| self.offer_frame(from, to, outline))
             else {
                 continue;
             };
             self.tally.add(kind, body.bytes());
-            let sending = self.send(from, to, lane, body);
-            if self.keeps_sent {
+            let sending = self.send_on_link(from, to, lane, body);
+            if self.keeps_sent_messages {
                 self.sent.push(Sent { to, sending, payload: Arc::clone(&payload) });
             }
         }
@@ -79,24 +81,28 @@ impl World {
 
     /// Returns a message's outline, or `None` if the message is sent whole: it has no large parts (no `splitter`), or
     /// the nodes speak a wire level below 25, which has no transfers.
-    fn outline(&self, node: usize, splitter: Option<MessageSplitter<'_>>) -> Option<Outline> {
+    fn transfer_outline(
+        &self,
+        node: usize,
+        splitter: Option<MessageSplitter<'_>>,
+    ) -> Option<Outline> {
         let host = self.host(node)?;
         let splitter = splitter.filter(|_| self.setup.level >= LEVEL_25)?;
-        Some(host.transfers.outline(splitter))
+        Some(host.transfers.build_outline(splitter))
     }
 
     /// Returns the frame that offers a message to `to`. Returns `None` if the sender knows of no connection to that
     /// peer, or has too much queued for it.
-    fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<MessageBody> {
-        let host = self.host(from).filter(|_| self.nodes[from].connections[to] != 0)?;
+    fn offer_frame(&mut self, from: usize, to: usize, outline: &Outline) -> Option<MessageBody> {
+        let host = self.host(from).filter(|_| self.nodes[from].believed_connections[to] != 0)?;
         let transfers = &host.transfers;
         // To start quickly, a large world connects its nodes without telling their transfers (`assume_links`). So
         // register the link here, before it is used.
         transfers.link_up(
             id_of(to),
-            self.setup.link(&self.plan.wires, self.network.round_trip(from, to)),
+            self.setup.link_properties(&self.plan.wires, self.network.round_trip(from, to)),
         );
-        let (frame, _receipt) = transfers.offer(self.clock(from), id_of(to), outline)?;
+        let (frame, _receipt) = transfers.offer(self.monotonic_time(from), id_of(to), outline)?;
         Some(MessageBody::Transfer(frame))
     }
 
@@ -105,7 +111,7 @@ impl World {
     fn send_packets(&mut self, from: usize, packets: Vec<Packet>) {
         for Packet { to, lane, bytes } in packets {
             self.tally.add("transfer", bytes.len());
-            self.send(from, number_of(to), lane, MessageBody::Transfer(bytes));
+            self.send_on_link(from, index_of(to), lane, MessageBody::Transfer(bytes));
         }
         if !self.nodes[from].is_tick_scheduled
             && self
@@ -120,18 +126,18 @@ impl World {
     /// Passes a node its links' statistics, runs the timers of its transfers, and sends the resulting frames.
     pub(super) fn tick_transfers(&mut self, node: usize) {
         self.nodes[node].is_tick_scheduled = false;
-        let readings = Vec::from_iter(
+        let link_statistics = Vec::from_iter(
             self.network
                 .take_readings(node)
                 .into_iter()
                 .map(|(peer, reading)| (id_of(peer), reading)),
         );
-        let now = self.clock(node);
-        let (state, mut packets) = (&mut self.nodes[node], Vec::new());
-        if let Some(host) = state.host.as_mut().filter(|_| !state.paused) {
-            packets = host.transfers.read_links(now, &readings);
+        let now = self.monotonic_time(node);
+        let (machine, mut packets) = (&mut self.nodes[node], Vec::new());
+        if let Some(host) = machine.host.as_mut().filter(|_| !machine.is_paused) {
+            packets = host.transfers.read_links(now, &link_statistics);
             packets.extend(host.transfers.tick(now));
-            if !readings.is_empty() && host.poll_round_trips() {
+            if !link_statistics.is_empty() && host.poll_round_trips() {
                 self.set_wake(node, Some(self.now));
             }
         }
@@ -139,8 +145,9 @@ impl World {
     }
 
     /// Gives one message or frame to the network, addressed to the receiver's current incarnation.
-    fn send(&mut self, from: usize, to: usize, lane: Lane, body: MessageBody) -> Sending {
-        let (connection, incarnation) = (self.network.connection(from, to), self.incarnation(to));
+    fn send_on_link(&mut self, from: usize, to: usize, lane: Lane, body: MessageBody) -> Sending {
+        let (connection, incarnation) =
+            (self.network.connection_number(from, to), self.incarnation(to));
         if let Some(sent_frames) = &mut self.sent_frames
             && self.network.is_connected(from, to)
         {
@@ -155,11 +162,11 @@ impl World {
     /// paused node, or is a transfer frame that completes no message.
     pub(super) fn deliver(&mut self, in_flight: MessageInFlight) -> Option<SimEvent> {
         let (from, to) = (in_flight.from as usize, in_flight.to as usize);
-        let same_connection = self.network.connection(from, to) == in_flight.connection
+        let is_same_connection = self.network.connection_number(from, to) == in_flight.connection
             && self.network.is_connected(from, to);
         // Only `Delivery::Lossy` lets a message outlive its connection.
-        if !self.still_runs(to, in_flight.incarnation)
-            || (self.plan.delivery == Delivery::Reliable && !same_connection)
+        if !self.is_same_incarnation(to, in_flight.incarnation)
+            || (self.plan.delivery == Delivery::Reliable && !is_same_connection)
         {
             return None;
         }
@@ -177,36 +184,37 @@ impl World {
                     .map_or_else(|shared| shared.received_envelope(), Payload::into_envelope),
             ),
         };
-        self.unless_paused(event)
+        self.pass_or_queue(event)
     }
 
     /// Passes a frame to the receiver's transfers. Returns the first message that the frame completes, and schedules
     /// the others.
     fn receive_transfer(&mut self, from: usize, to: usize, frame: &[u8]) -> Option<SimEvent> {
-        let now = self.clock(to);
+        let now = self.monotonic_time(to);
         let host = self.nodes[to].host.as_mut()?;
         let actions = host.transfers.receive(now, id_of(from), frame);
-        let Actions { send, arrived, wake } = actions.expect("what was encoded can be decoded");
+        let Actions { send, arrived, shard_to_wake: wake } =
+            actions.expect("what was encoded can be decoded");
         if let Some(shard) = wake {
             host.wake_soon(now, shard);
             self.set_wake(to, Some(self.now));
         }
         self.send_packets(to, send);
-        let mut first = None;
+        let mut first_event = None;
         for message in arrived {
-            let (from, frame) = (number_of(message.from), message.restore());
+            let (from, frame) = (index_of(message.from), message.into_encoded());
             // A transfer carries either a replication message or a routed one. A routed message has a prefix that no
             // replication message can have, so it fails to decode here.
             let event = match codec::decode(&frame) {
                 Ok(envelope) => self.message_event(from, to, envelope),
                 Err(_) => SimEvent::Routed { from, to, frame: Arc::new(frame) },
             };
-            match first {
-                None => first = Some(event),
+            match first_event {
+                None => first_event = Some(event),
                 Some(_) => self.schedule.push(self.now, Scheduled::Postponed(Box::new(event))),
             }
         }
-        first
+        first_event
     }
 
     /// Returns the event for a replication message that has arrived. First fires the plan's fault triggers that wait

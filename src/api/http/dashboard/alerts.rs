@@ -1,7 +1,7 @@
 //! Computes the dashboard's alerts: the conditions that it warns of, each with its remedy.
 //!
 //! Most alerts come from the members' *snapshots*, the reports of their state that the dashboard polls.
-//! `ObservedMember::live` returns a member's last snapshot if the member is up.
+//! `ObservedMember::live_snapshot` returns a member's last snapshot if the member is up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,7 +48,9 @@ impl Divergence {
     pub(super) fn update(&mut self, members: &[ObservedMember], now: Duration) -> BTreeSet<NodeId> {
         // Members with the same digest of a shard hold the same writes, so their fingerprints must be equal too.
         let mut by_digest = BTreeMap::<_, Vec<_>>::new();
-        for (id, snapshot) in members.iter().filter_map(|it| Some((it.peer.id, it.live()?))) {
+        for (id, snapshot) in
+            members.iter().filter_map(|it| Some((it.peer.id, it.live_snapshot()?)))
+        {
             for (shard, (digest, fingerprint)) in snapshot.summaries() {
                 by_digest.entry((shard, digest)).or_default().push((id, fingerprint));
             }
@@ -67,31 +69,33 @@ impl Divergence {
 pub(super) fn collect(
     members: &[ObservedMember],
     is_in_process: bool,
-    diverged: BTreeSet<NodeId>,
+    diverged_members: BTreeSet<NodeId>,
 ) -> Vec<Alert> {
-    let live = || members.iter().filter_map(ObservedMember::live);
-    let names_where = |predicate: &dyn Fn(&Snapshot) -> bool| {
-        names(members, |it| it.live().is_some_and(predicate))
+    let live = || members.iter().filter_map(ObservedMember::live_snapshot);
+    let live_names_where = |predicate: &dyn Fn(&Snapshot) -> bool| {
+        member_names_where(members, |it| it.live_snapshot().is_some_and(predicate))
     };
     let start_remedy = start_peers_remedy(is_in_process);
     let mut alerts = Vec::new();
     let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
 
-    if let Some(member_names) = names_where(&|it| it.mode == Mode::Strong && !it.has_quorum) {
+    if let Some(member_names) = live_names_where(&|it| it.mode == Mode::Strong && !it.has_quorum) {
         let text = format!("No quorum at {member_names}: reads and writes there are refused.");
         let remedy = format!(
             "{start_remedy} and heal the links. If most voters are lost for good, run `quorumor recover`."
         );
         add("no-quorum", text, remedy);
     }
-    if let Some(member_names) = names(members, |it| diverged.contains(&it.peer.id)) {
+    if let Some(member_names) =
+        member_names_where(members, |it| diverged_members.contains(&it.peer.id))
+    {
         let text =
             format!("Divergence: {member_names} hold the same writes but not the same data.");
         let remedy = "The peers repair this when they next gossip. If it persists, take a backup \
                       and replace the peer that differs with an empty one.";
         add("divergence", text, remedy.to_owned());
     }
-    if let Some((member_names, reason)) = names_where(&|it| it.writes_refused.is_some())
+    if let Some((member_names, reason)) = live_names_where(&|it| it.writes_refused.is_some())
         .zip(live().find_map(|it| it.writes_refused.as_ref()))
     {
         let remedy = "Fix the cause; `quorumor status` at that peer has the details.";
@@ -106,13 +110,15 @@ pub(super) fn collect(
             format!("Partition: {member_names} cannot exchange writes with the other peers.");
         add("partition", text, "Heal the links. The peers then converge by themselves.".to_owned());
     }
-    if let Some(member_names) = names(members, |it| it.peer.presence == Presence::Unreachable) {
+    if let Some(member_names) =
+        member_names_where(members, |it| it.peer.presence == Presence::Unreachable)
+    {
         let remedy =
             "Start them or heal their links. `quorumor retire NODE` removes a lost member.";
         add("unreachable", format!("No contact with {member_names}."), remedy.to_owned());
     }
     if let Some(member_names) =
-        names(members, |it| live().any(|other| other.blockers.contains(&it.peer.id)))
+        member_names_where(members, |it| live().any(|other| other.blockers.contains(&it.peer.id)))
     {
         let text = format!(
             "Collection is blocked: deleted and expired keys stay in memory until they reach {member_names}."
@@ -125,7 +131,7 @@ pub(super) fn collect(
     // `waits` describes what a member holds requests for. Members that wait for the same thing share an alert.
     for awaited in live().filter_map(|it| it.waits.as_ref()).collect::<BTreeSet<_>>() {
         let member_names =
-            names_where(&|it| it.waits.as_ref() == Some(awaited)).unwrap_or_default();
+            live_names_where(&|it| it.waits.as_ref() == Some(awaited)).unwrap_or_default();
         let remedy = "`quorumor status` shows the progress.";
         add("waiting", format!("Waiting at {member_names} for {awaited}."), remedy.to_owned());
     }
@@ -140,17 +146,18 @@ pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
     Some(Alert { kind: "verdict", text, remedy: diagnosis.advice })
 }
 
-/// Returns the alert for orphans, if any member has some. `known_counts` has this node's own count, and the others'
+/// Returns the alert for orphans, if any member has some. `roster_counts` has this node's own count, and the others'
 /// counts from the roster. Roster entries carry that count only from wire level 23, so the snapshots are checked too.
 pub(super) fn orphans(
     members: &[ObservedMember],
-    known_counts: Vec<MemberOrphans>,
+    roster_counts: Vec<MemberOrphans>,
 ) -> Option<Alert> {
-    let has_orphans =
-        |member: &&ObservedMember| member.live().is_some_and(|snapshot| snapshot.orphans > 0);
+    let has_orphans = |member: &&ObservedMember| {
+        member.live_snapshot().is_some_and(|snapshot| snapshot.orphans > 0)
+    };
     let from_snapshots = members.iter().filter(has_orphans).map(|member| member.peer.name.clone());
     let member_names: BTreeSet<_> =
-        from_snapshots.chain(known_counts.into_iter().map(|it| it.name)).collect();
+        from_snapshots.chain(roster_counts.into_iter().map(|it| it.name)).collect();
     let member_names = join_names(&Vec::from_iter(member_names))?;
     Some(Alert {
         kind: "orphans",
@@ -183,7 +190,7 @@ pub(super) fn start_peers_remedy(is_in_process: bool) -> &'static str {
 /// Names the members that are up but outside the largest group that working links connect.
 fn names_outside_largest_group(members: &[ObservedMember]) -> Option<String> {
     let mut ungrouped: BTreeMap<_, _> =
-        members.iter().filter_map(|it| Some((it.peer.id, it.live()?))).collect();
+        members.iter().filter_map(|it| Some((it.peer.id, it.live_snapshot()?))).collect();
     // `sent` lists the peers that a member has a link to.
     let sends_to = |from: &Snapshot, to: NodeId| {
         from.sent.iter().any(|(peer, _)| *peer == to)
@@ -203,11 +210,13 @@ fn names_outside_largest_group(members: &[ObservedMember]) -> Option<String> {
             largest = group;
         }
     }
-    names(members, |it| it.live().is_some() && largest.iter().all(|(id, _)| *id != it.peer.id))
+    member_names_where(members, |it| {
+        it.live_snapshot().is_some() && largest.iter().all(|(id, _)| *id != it.peer.id)
+    })
 }
 
 /// Names the members that match, if there are any.
-pub(super) fn names(
+pub(super) fn member_names_where(
     members: &[ObservedMember],
     predicate: impl Fn(&ObservedMember) -> bool,
 ) -> Option<String> {

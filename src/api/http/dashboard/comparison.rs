@@ -62,11 +62,11 @@ pub(super) struct ComparisonView {
 
 impl Comparison {
     /// Enables comparisons. Only the first call has an effect.
-    pub(in crate::api::http) fn offer(&self, comparer: Comparer) {
+    pub(in crate::api::http) fn enable(&self, comparer: Comparer) {
         self.comparer.get_or_init(|| comparer);
     }
 
-    pub(super) fn is_offered(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.comparer.get().is_some()
     }
 

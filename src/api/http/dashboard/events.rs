@@ -40,7 +40,7 @@ pub(super) fn stream(node: &Node, caller: &Caller) -> Response<Body> {
             // Keep the connection from being closed for its age.
             caller.lease.renew();
             let dashboard = &caller.shared.dashboard;
-            let (event, interval) = dashboard.poller.event(dashboard, node).await;
+            let (event, interval) = dashboard.poller.view_event(dashboard, node).await;
             Some((Ok(Frame::data(event)), interval))
         }
     });

@@ -45,10 +45,10 @@ struct Spread {
     from: NodeId,
     shard: Option<ShardId>,
     /// The members that the write should reach.
-    holders: Vec<NodeId>,
-    issued: Instant,
-    /// How long after `issued` the write reached each member.
-    arrived: BTreeMap<NodeId, Duration>,
+    targets: Vec<NodeId>,
+    issued_at: Instant,
+    /// How long after `issued_at` the write reached each member.
+    arrival_delays: BTreeMap<NodeId, Duration>,
     has_failed: bool,
 }
 
@@ -71,10 +71,10 @@ impl SpreadTracker {
             id: spread.id,
             from: spread.from.to_string(),
             shard: spread.shard.map(|shard| shard.0),
-            holders: spread.holders.iter().map(NodeId::to_string).collect(),
-            elapsed_ms: millis(spread.issued.elapsed()),
+            holders: spread.targets.iter().map(NodeId::to_string).collect(),
+            elapsed_ms: millis(spread.issued_at.elapsed()),
             arrived_ms: spread
-                .arrived
+                .arrival_delays
                 .iter()
                 .map(|(id, delay)| (id.to_string(), millis(*delay)))
                 .collect(),
@@ -87,21 +87,23 @@ impl SpreadTracker {
         self: &Arc<Self>,
         cluster: &Cluster,
         from: NodeId,
-        issued: Instant,
+        issued_at: Instant,
         key: &[u8],
         dot: Option<Dot>,
     ) -> u64 {
-        let (shard, holders) = cluster.holders(key);
-        let holders: Vec<_> = holders.iter().map(|peer| peer.id).collect();
+        let (shard, targets) = cluster.holders(key);
+        let targets: Vec<_> = targets.iter().map(|peer| peer.id).collect();
         let id = {
             let mut current = self.0.lock();
             let id = current.as_ref().map_or(1, |previous| previous.id + 1);
-            let (holders, arrived, has_failed) = (holders.clone(), BTreeMap::new(), dot.is_none());
-            *current = Some(Spread { id, from, shard, holders, issued, arrived, has_failed });
+            let (targets, arrival_delays, has_failed) =
+                (targets.clone(), BTreeMap::new(), dot.is_none());
+            *current =
+                Some(Spread { id, from, shard, targets, issued_at, arrival_delays, has_failed });
             id
         };
         let Some(dot) = dot else { return id };
-        for peer in holders {
+        for peer in targets {
             task::spawn(Self::poll_arrival(
                 Arc::downgrade(self),
                 id,
@@ -125,17 +127,17 @@ impl SpreadTracker {
         dot: Dot,
     ) {
         loop {
-            let arrival = cluster.arrival(peer, shard, dot, LONG_POLL_TIME).await;
+            let arrival = cluster.arrival_time(peer, shard, dot, LONG_POLL_TIME).await;
             {
                 let Some(this) = this.upgrade() else { return };
                 let mut current = this.0.lock();
                 let Some(spread) = current.as_mut().filter(|spread| spread.id == id) else {
                     return;
                 };
-                let time =
-                    arrival.map(|arrived_at| arrived_at.saturating_duration_since(spread.issued));
-                spread.arrived.extend(time.map(|time| (peer, time)));
-                if time.is_some() || spread.issued.elapsed() > TRACKING_TIME_MAX {
+                let delay = arrival
+                    .map(|arrived_at| arrived_at.saturating_duration_since(spread.issued_at));
+                spread.arrival_delays.extend(delay.map(|delay| (peer, delay)));
+                if delay.is_some() || spread.issued_at.elapsed() > TRACKING_TIME_MAX {
                     return;
                 }
             }
@@ -164,7 +166,7 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
     };
     let peer = cluster.find(&peer)?.id;
     let begin_tracking =
-        |issued, dot| dashboard.spreads.begin(cluster, peer, issued, key.as_bytes(), dot);
+        |issued_at, dot| dashboard.spreads.begin(cluster, peer, issued_at, key.as_bytes(), dot);
     // A failed write replaces the tracked one too, so that the page shows the failure.
     let track_failure = |failure: Failure| {
         begin_tracking(Instant::now(), None);
@@ -182,14 +184,14 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         return Err(track_failure(Failure::new(StatusCode::CONFLICT, reason)));
     };
     // The arrival times and the acknowledgement time are measured from when the member received the write.
-    let spread = begin_tracking(receipt_to_reply.start, Some(dot));
-    let acknowledged = millis(receipt_to_reply.end - receipt_to_reply.start);
+    let spread_id = begin_tracking(receipt_to_reply.start, Some(dot));
+    let acknowledged_ms = millis(receipt_to_reply.end - receipt_to_reply.start);
     let body = json!({
-        "spread": spread,
+        "spread": spread_id,
         "stamp": stamp.to_string(),
         "lamport": stamp.lamport.0.to_string(),
-        "writer": cluster.version(key.as_bytes(), stamp).map(|it| it.writer),
-        "acknowledged_ms": acknowledged,
+        "writer": cluster.stamp_with_writer(key.as_bytes(), stamp).map(|it| it.writer),
+        "acknowledged_ms": acknowledged_ms,
     });
     Ok(json(StatusCode::OK, &body))
 }
@@ -252,7 +254,7 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
 
 /// Returns the latest conflicts that the members have recorded, with shortened values.
 pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
-    let text = |bytes: &[u8]| crate::text::lossless(bytes);
+    let text = |bytes: &[u8]| crate::text::escape_invalid_utf8(bytes);
     let write_to_json = |write: &ConflictWrite| {
         let mut json = version_to_json(&write.version);
         json["change"] = write.change.into();

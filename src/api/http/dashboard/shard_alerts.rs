@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::alerts::{Alert, join_names, names, start_peers_remedy};
+use super::alerts::{Alert, join_names, member_names_where, start_peers_remedy};
 use super::shards::{Health, ReplicaState, ReplicaView, ShardMap, ShardView};
 use super::view::ObservedMember;
 
@@ -12,34 +12,40 @@ pub(super) fn collect(
     members: &[ObservedMember],
     is_in_process: bool,
 ) -> Vec<Alert> {
-    // `copies` is the number of replicas that each shard should have.
-    let (copies, start_remedy) = (map.copies, start_peers_remedy(is_in_process));
+    // `replication_factor` is the number of replicas that each shard should have.
+    let (replication_factor, start_remedy) = (map.copies, start_peers_remedy(is_in_process));
     let heal_remedy = format!("{start_remedy} and heal the links.");
     let is_down = |replica: &ReplicaView| replica.state == ReplicaState::Down;
     // Returns two lists as text, for example "shards 0, 1" and "ada, bob": the shards that pass the first filter, and
     // the members (if any) whose replicas of those shards pass the second. Returns `None` if no shard passes.
-    let name_affected = |shard_filter: &dyn Fn(&ShardView) -> bool,
-                         replica_filter: &dyn Fn(&ReplicaView) -> bool| {
-        let shards: Vec<_> = map.list.iter().filter(|it| shard_filter(it)).collect();
-        let replicas = shards.iter().flat_map(|shard| &shard.replicas);
-        let peers: BTreeSet<_> =
-            replicas.filter(|it| replica_filter(it)).map(|it| it.peer).collect();
-        let ids = join_names(&shards.iter().map(|it| it.id.to_string()).collect::<Vec<_>>())?;
-        let noun = if shards.len() == 1 { "shard" } else { "shards" };
-        Some((format!("{noun} {ids}"), names(members, |it| peers.contains(&it.peer.id))))
-    };
+    let affected_shards_and_members =
+        |shard_filter: &dyn Fn(&ShardView) -> bool,
+         replica_filter: &dyn Fn(&ReplicaView) -> bool| {
+            let shards: Vec<_> = map.list.iter().filter(|it| shard_filter(it)).collect();
+            let replicas = shards.iter().flat_map(|shard| &shard.replicas);
+            let peers: BTreeSet<_> =
+                replicas.filter(|it| replica_filter(it)).map(|it| it.peer).collect();
+            let ids = join_names(&shards.iter().map(|it| it.id.to_string()).collect::<Vec<_>>())?;
+            let noun = if shards.len() == 1 { "shard" } else { "shards" };
+            Some((
+                format!("{noun} {ids}"),
+                member_names_where(members, |it| peers.contains(&it.peer.id)),
+            ))
+        };
     let mut alerts = Vec::new();
     let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
 
-    if let Some((shards, down)) = name_affected(&|it| it.health == Health::Forming, &is_down) {
-        let missing_nodes = copies.saturating_sub(members.len());
-        let remedy = match (missing_nodes, down) {
+    if let Some((shards, down_members)) =
+        affected_shards_and_members(&|it| it.health == Health::Forming, &is_down)
+    {
+        let missing_nodes = replication_factor.saturating_sub(members.len());
+        let remedy = match (missing_nodes, down_members) {
             (0, None) => "The replicas are meeting, which takes a few seconds.".to_owned(),
             (0, Some(member_names)) => {
                 format!("Start {member_names}, or run `quorumor retire NODE` for a lost member.")
             }
             (missing, _) => format!(
-                "It needs {copies} nodes: start {missing} more with the same --shards and --replicas."
+                "It needs {replication_factor} nodes: start {missing} more with the same --shards and --replicas."
             ),
         };
         add(
@@ -48,9 +54,11 @@ pub(super) fn collect(
             remedy,
         );
     }
-    if let Some((shards, down)) = name_affected(&|it| it.health == Health::Unavailable, &is_down) {
+    if let Some((shards, down_members)) =
+        affected_shards_and_members(&|it| it.health == Health::Unavailable, &is_down)
+    {
         let text = format!("No live replica of {shards}: requests for those keys fail.");
-        let remedy = down
+        let remedy = down_members
             .map_or(String::new(), |member_names| format!("Start or reconnect {member_names}. "));
         add(
             "shard-unavailable",
@@ -60,7 +68,7 @@ pub(super) fn collect(
     }
     let lacks_quorum = |replica: &ReplicaView| replica.lacks_quorum;
     if let Some((shards, Some(member_names))) =
-        name_affected(&|it| it.replicas.iter().any(lacks_quorum), &lacks_quorum)
+        affected_shards_and_members(&|it| it.replicas.iter().any(lacks_quorum), &lacks_quorum)
     {
         let text = format!(
             "No quorum for {shards} at {member_names}: reads and writes there are refused."
@@ -69,21 +77,23 @@ pub(super) fn collect(
             format!("{heal_remedy} If most voters are lost for good, run `quorumor recover`.");
         add("shard-no-quorum", text, remedy);
     }
-    if let Some((shards, down)) =
-        name_affected(&|it| it.health == Health::UnderReplicated, &is_down)
+    if let Some((shards, down_members)) =
+        affected_shards_and_members(&|it| it.health == Health::UnderReplicated, &is_down)
     {
-        let remedy = match down {
+        let remedy = match down_members {
             Some(member_names) => format!(
                 "Start or reconnect {member_names}, or run `quorumor retire NODE` to copy a lost member's shards to others."
             ),
-            None if map.non_draining_nodes < copies => {
-                format!("Add a node: {copies} replicas need {copies} nodes.")
+            None if map.non_draining_nodes < replication_factor => {
+                format!(
+                    "Add a node: {replication_factor} replicas need {replication_factor} nodes."
+                )
             }
             None => "New replicas are being copied.".to_owned(),
         };
         add(
             "under-replicated",
-            format!("Under-replicated: fewer than {copies} live replicas of {shards}."),
+            format!("Under-replicated: fewer than {replication_factor} live replicas of {shards}."),
             remedy,
         );
     }
@@ -91,20 +101,20 @@ pub(super) fn collect(
     let must_move =
         |shard: &ShardView| shard.moving || shard.replicas.iter().any(|it| it.is_draining);
     let is_blocked = |shard: &ShardView| must_move(shard) && shard.replicas.iter().any(is_down);
-    if let Some((shards, Some(member_names))) = name_affected(&is_blocked, &is_down) {
+    if let Some((shards, Some(member_names))) = affected_shards_and_members(&is_blocked, &is_down) {
         let remedy = format!("{heal_remedy} `quorumor retire NODE` removes a lost member.");
         add("move-blocked", format!("The move of {shards} waits for {member_names}."), remedy);
     }
     let is_draining = |replica: &ReplicaView| replica.is_draining;
     if let Some((shards, Some(member_names))) =
-        name_affected(&|it| it.replicas.iter().any(is_draining), &is_draining)
-        && map.non_draining_nodes < copies
+        affected_shards_and_members(&|it| it.replicas.iter().any(is_draining), &is_draining)
+        && map.non_draining_nodes < replication_factor
     {
         let remedy = "Add a node, or run `quorumor leave --cancel` there.".to_owned();
         add("move-blocked", format!("No node can take over {shards} from {member_names}."), remedy);
     }
     // In a partitioned cluster, a member's `has_quorum` says whether it can change the placement table.
-    let live = || members.iter().filter_map(ObservedMember::live);
+    let live = || members.iter().filter_map(ObservedMember::live_snapshot);
     let has_formed = map.list.iter().any(|it| it.health != Health::Forming);
     if has_formed && live().next().is_some() && live().all(|it| !it.has_quorum) {
         let text =

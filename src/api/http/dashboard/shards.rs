@@ -91,10 +91,10 @@ pub(super) enum ReplicaState {
 }
 
 /// The inputs from which the shard map is built.
-struct Sources<'a> {
+struct ShardMapInputs<'a> {
     layout: Layout,
     table: &'a Table,
-    peers: BTreeMap<NodeId, &'a ObservedMember>,
+    members_by_id: BTreeMap<NodeId, &'a ObservedMember>,
     /// The members that take part in a lasting divergence: their digests are equal, but their fingerprints are not.
     diverged: &'a BTreeSet<NodeId>,
 }
@@ -106,14 +106,14 @@ impl ShardMap {
         members: &[ObservedMember],
         diverged: &BTreeSet<NodeId>,
     ) -> Self {
-        let peers = members.iter().map(|it| (it.peer.id, it)).collect();
-        let sources = Sources { layout, table, peers, diverged };
+        let members_by_id = members.iter().map(|it| (it.peer.id, it)).collect();
+        let inputs = ShardMapInputs { layout, table, members_by_id, diverged };
         Self {
             copies: layout.replicas(),
             mode: table.settled_mode(),
             target_mode: table.mode,
             non_draining_nodes: table.nodes.values().filter(|entry| !entry.is_draining).count(),
-            list: layout.ids().map(|shard| sources.shard_view(shard)).collect(),
+            list: layout.ids().map(|shard| inputs.shard_view(shard)).collect(),
         }
     }
 
@@ -124,14 +124,14 @@ impl ShardMap {
     }
 }
 
-impl Sources<'_> {
+impl ShardMapInputs<'_> {
     fn is_up(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|it| it.peer.presence == Presence::Up)
+        self.members_by_id.get(&node).is_some_and(|it| it.peer.presence == Presence::Up)
     }
 
     /// Returns the last snapshot of `node`'s replica of `shard`.
     fn replica_snapshot(&self, node: NodeId, shard: ShardId) -> Option<&ReplicaSnapshot> {
-        self.peers.get(&node)?.last.as_ref()?.replicas.get(&shard)
+        self.members_by_id.get(&node)?.last_snapshot.as_ref()?.replicas.get(&shard)
     }
 
     fn shard_view(&self, id: ShardId) -> ShardView {
@@ -147,15 +147,15 @@ impl Sources<'_> {
             })
             .map(|(_, snapshot)| snapshot);
         let primary = best_informed.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
-        let (mut all_writes, mut live) = (VersionVector::default(), Vec::new());
+        let (mut all_writes, mut live_snapshots) = (VersionVector::default(), Vec::new());
         for (node, snapshot) in serving() {
-            all_writes.join(&snapshot.vector);
-            live.extend(self.is_up(node).then_some(snapshot));
+            all_writes.merge_across_folds(&snapshot.vector);
+            live_snapshots.extend(self.is_up(node).then_some(snapshot));
         }
         let view = |&(peer, role): &(NodeId, Role)| {
             let snapshot = self.replica_snapshot(peer, id);
-            let if_serving = snapshot.filter(|_| role == Role::Serving);
-            let if_serving_and_up = if_serving.filter(|_| self.is_up(peer));
+            let serving_snapshot = snapshot.filter(|_| role == Role::Serving);
+            let live_snapshot = serving_snapshot.filter(|_| self.is_up(peer));
             ReplicaView {
                 peer,
                 state: match role {
@@ -165,11 +165,12 @@ impl Sources<'_> {
                     Role::Leaving => ReplicaState::Leaving,
                 },
                 primary: primary == Some(peer),
-                differs: if_serving_and_up
-                    .is_some_and(|own| differs(own, &live, self.diverged.contains(&peer))),
-                lag: if_serving.map_or(0, |it| all_writes.without(&it.vector).dots()),
+                differs: live_snapshot.is_some_and(|own| {
+                    differs_from_live(own, &live_snapshots, self.diverged.contains(&peer))
+                }),
+                lag: serving_snapshot.map_or(0, |it| all_writes.without(&it.vector).dots()),
                 copied_percent: snapshot.and_then(|it| it.copied_percent),
-                lacks_quorum: if_serving_and_up
+                lacks_quorum: live_snapshot
                     .is_some_and(|it| it.mode == Mode::Strong && !it.has_quorum),
                 is_draining: self.table.nodes.get(&peer).is_some_and(|entry| entry.is_draining),
             }
@@ -199,14 +200,18 @@ impl Sources<'_> {
     }
 }
 
-/// Whether `own` lacks writes of a live replica, or has the same version vector but different data. Replicas purge
+/// Whether `replica` lacks writes of a live replica, or has the same version vector but different data. Replicas purge
 /// expired keys at slightly different times, so their fingerprints may differ briefly. Fingerprints are therefore
 /// compared only if such a difference has lasted (`has_diverged`).
-fn differs(own: &ReplicaSnapshot, live: &[&ReplicaSnapshot], has_diverged: bool) -> bool {
-    let (own_digest, own_fingerprint) = own.summary;
-    live.iter().any(|other| {
+fn differs_from_live(
+    replica: &ReplicaSnapshot,
+    live_snapshots: &[&ReplicaSnapshot],
+    has_diverged: bool,
+) -> bool {
+    let (own_digest, own_fingerprint) = replica.summary;
+    live_snapshots.iter().any(|other| {
         let (digest, fingerprint) = other.summary;
-        !own.vector.covers(&other.vector)
+        !replica.vector.covers(&other.vector)
             || has_diverged && own_digest == digest && own_fingerprint != fingerprint
     })
 }

@@ -31,8 +31,9 @@ pub(super) async fn answer(
         caller.shared.viewer_permit().ok_or(Failure::new(StatusCode::SERVICE_UNAVAILABLE, busy))?;
     let invalid = "cannot read the query: expected shard=N and NODE=CURSOR";
     let (shard, cursors) = parse(query).ok_or(Failure::new(StatusCode::BAD_REQUEST, invalid))?;
-    // `epoch` is the zero of the node's clock here, not a mode's epoch.
-    let uptime_ms = |instant: Instant| millis(instant.saturating_duration_since(node.host().epoch));
+    // `clock_zero` is the zero of the node's clock here, not a mode's epoch.
+    let uptime_ms =
+        |instant: Instant| millis(instant.saturating_duration_since(node.host().clock_zero));
     let requested_at = Instant::now();
     let timelines = caller.shared.dashboard.cluster.timelines(shard, &cursors).await;
     let peers = timelines.into_iter().map(|(peer, captured_at, timeline)| {

@@ -29,10 +29,10 @@ use crate::server::{Link, LinkFault, Node, Peer, Presence};
 #[derive(Debug)]
 pub(super) struct ObservedMember {
     pub(super) peer: Peer,
-    pub(super) last: Option<Arc<Snapshot>>,
-    pub(super) previous: Option<Arc<Snapshot>>,
+    pub(super) last_snapshot: Option<Arc<Snapshot>>,
+    pub(super) previous_snapshot: Option<Arc<Snapshot>>,
     /// The time since the last snapshot was requested.
-    pub(super) age: Option<Duration>,
+    pub(super) snapshot_age: Option<Duration>,
 }
 
 #[derive(Serialize)]
@@ -121,14 +121,14 @@ struct Percentiles {
 
 impl ObservedMember {
     /// The last snapshot, if the member is up.
-    pub(super) fn live(&self) -> Option<&Snapshot> {
-        self.last.as_deref().filter(|_| self.peer.presence == Presence::Up)
+    pub(super) fn live_snapshot(&self) -> Option<&Snapshot> {
+        self.last_snapshot.as_deref().filter(|_| self.peer.presence == Presence::Up)
     }
 
     /// Bytes per second to each linked peer.
     fn send_rates(&self) -> impl Iterator<Item = (NodeId, u64)> {
-        self.live().into_iter().flat_map(|last| {
-            let previous = self.previous.as_deref().unwrap_or(last);
+        self.live_snapshot().into_iter().flat_map(|last| {
+            let previous = self.previous_snapshot.as_deref().unwrap_or(last);
             let seconds = last.uptime.saturating_sub(previous.uptime).as_secs_f64();
             last.sent.iter().map(move |(to, total)| {
                 let before = previous.sent.iter().find(|(peer, _)| peer == to);
@@ -152,11 +152,11 @@ impl View {
         if !cluster.is_local() {
             mark_cut_peers(&mut members, node, &faults);
         }
-        let live = || members.iter().filter_map(ObservedMember::live);
-        let unknown = Snapshot::default();
+        let live = || members.iter().filter_map(ObservedMember::live_snapshot);
+        let empty_snapshot = Snapshot::default();
         // A minority may not know the current mode or primary, so take them from the member that is most up to date.
         let best_informed = live().max_by_key(|it| (it.epoch, it.has_quorum, it.vector.dots()));
-        let best_informed = best_informed.unwrap_or(&unknown);
+        let best_informed = best_informed.unwrap_or(&empty_snapshot);
         let uptime = node.host().uptime();
         let diverged = divergence.update(&members, uptime);
         let shards = shard_map(dashboard, node, &members, &diverged);
@@ -180,7 +180,7 @@ impl View {
             can: Abilities {
                 faults: cluster.allows_faults(),
                 stop: cluster.is_local(),
-                compare: dashboard.comparison.is_offered(),
+                compare: dashboard.comparison.is_enabled(),
             },
             peers: peer_views(&members, best_informed, &diverged),
             links: link_views(&members, &faults, &node.host().overlay),
@@ -195,7 +195,7 @@ impl View {
             ),
             conflicts: members
                 .iter()
-                .filter_map(|it| it.last.as_ref())
+                .filter_map(|it| it.last_snapshot.as_ref())
                 .map(|it| it.conflicts)
                 .sum(),
             alerts,
@@ -217,7 +217,9 @@ impl View {
     ) -> Self {
         self.mode = shards.mode.map_or("mixed".to_owned(), |mode| mode.to_string());
         self.switching = shards.mode.is_none();
-        for (view, ObservedMember { peer, last, .. }) in self.peers.iter_mut().zip(members) {
+        for (view, ObservedMember { peer, last_snapshot: last, .. }) in
+            self.peers.iter_mut().zip(members)
+        {
             (view.digest, view.concurrent) = (None, false);
             view.lag = last.as_ref().map(|_| shards.lag(peer.id));
         }
@@ -250,11 +252,11 @@ impl Percentiles {
 
 /// Returns the link faults, keyed by node pair with the lower id first.
 fn link_faults(members: &[ObservedMember]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
-    let ends = members.iter().flat_map(|member| {
-        let faults = member.last.iter().flat_map(|last| &last.faults);
+    let faults_by_end = members.iter().flat_map(|member| {
+        let faults = member.last_snapshot.iter().flat_map(|last| &last.faults);
         faults.map(|(to, fault)| (member.peer.id, *to, *fault))
     });
-    Link::combine(ends).into_iter().map(|link| ((link.a, link.b), link.fault)).collect()
+    Link::combine(faults_by_end).into_iter().map(|link| ((link.a, link.b), link.fault)).collect()
 }
 
 /// Shows the peers that a fault cuts off from `node` as unreachable, although their links stay up until they time out.
@@ -279,10 +281,10 @@ fn shard_map(
     diverged: &BTreeSet<NodeId>,
 ) -> Option<ShardMap> {
     let layout = node.layout()?;
-    let stored = dashboard.cluster.placement();
-    let mut map = ShardMap::of(layout, &stored.table, members, diverged);
+    let stored_placement = dashboard.cluster.placement();
+    let mut map = ShardMap::of(layout, &stored_placement.table, members, diverged);
     // The table learns of `--consistency` only when the cluster forms. Until then, show this node's setting.
-    if stored.table.shards.is_empty() && node.config().consistency == Mode::Strong {
+    if stored_placement.table.shards.is_empty() && node.config().consistency == Mode::Strong {
         map.mode = Some(Mode::Strong);
     }
     Some(map)
@@ -295,13 +297,16 @@ fn peer_views(
     diverged: &BTreeSet<NodeId>,
 ) -> Vec<PeerView> {
     let mut all_writes = VersionVector::default();
-    members.iter().filter_map(|it| it.last.as_ref()).for_each(|it| all_writes.join(&it.vector));
+    members
+        .iter()
+        .filter_map(|it| it.last_snapshot.as_ref())
+        .for_each(|it| all_writes.merge_across_folds(&it.vector));
     // The page shows members with equal digests as agreeing. Diverged members have equal digests but different data, so
     // their digests get a suffix: the index of the first member with the same digest and fingerprint.
     let displayed_digest = |id: NodeId, Snapshot { summary, .. }: &Snapshot| {
         let (digest, _) = summary;
         let has_same_summary =
-            |other: &ObservedMember| other.live().is_some_and(|it| it.summary == *summary);
+            |other: &ObservedMember| other.live_snapshot().is_some_and(|it| it.summary == *summary);
         match members.iter().position(has_same_summary).filter(|_| diverged.contains(&id)) {
             Some(index) => format!("{digest}/{index}"),
             None => digest.to_string(),
@@ -313,20 +318,23 @@ fn peer_views(
             other.vector.dots() > dots && vector.without(&other.vector).dots() == 0
         };
         dots < all_writes.dots()
-            && !members.iter().filter_map(|it| it.last.as_deref()).any(is_ahead)
+            && !members.iter().filter_map(|it| it.last_snapshot.as_deref()).any(is_ahead)
     };
-    let view = |ObservedMember { peer, last, age, .. }: &ObservedMember| PeerView {
-        id: peer.id.to_string(),
-        name: peer.name.clone(),
-        state: peer.presence,
-        digest: last.as_deref().map(|it| displayed_digest(peer.id, it)),
-        seen_ms_ago: age.map(millis),
-        keys: last.as_ref().map_or(0, |it| it.keys),
-        lag: last.as_ref().map(|it| all_writes.without(&it.vector).dots()),
-        concurrent: last.as_deref().is_some_and(is_concurrent),
-        voter: best_informed.voters.contains(&peer.id),
-        mode: last.as_deref().unwrap_or(best_informed).mode,
-    };
+    let view =
+        |ObservedMember { peer, last_snapshot: last, snapshot_age: age, .. }: &ObservedMember| {
+            PeerView {
+                id: peer.id.to_string(),
+                name: peer.name.clone(),
+                state: peer.presence,
+                digest: last.as_deref().map(|it| displayed_digest(peer.id, it)),
+                seen_ms_ago: age.map(millis),
+                keys: last.as_ref().map_or(0, |it| it.keys),
+                lag: last.as_ref().map(|it| all_writes.without(&it.vector).dots()),
+                concurrent: last.as_deref().is_some_and(is_concurrent),
+                voter: best_informed.voters.contains(&peer.id),
+                mode: last.as_deref().unwrap_or(best_informed).mode,
+            }
+        };
     members.iter().map(view).collect()
 }
 
@@ -336,10 +344,10 @@ fn link_views(
     faults: &BTreeMap<(NodeId, NodeId), LinkFault>,
     overlay: &Overlay,
 ) -> Vec<LinkView> {
-    let directed = members
+    let directed_rates = members
         .iter()
         .flat_map(|from| from.send_rates().map(|(to, rate)| ((from.peer.id, to), rate)));
-    let rates: BTreeMap<_, _> = directed.collect();
+    let rates: BTreeMap<_, _> = directed_rates.collect();
     let pairs = members
         .iter()
         .enumerate()
@@ -347,7 +355,7 @@ fn link_views(
     let view = |(first, second): (&ObservedMember, &ObservedMember)| {
         let (a, b) = (first.peer.id, second.peer.id);
         let fault = faults.get(&(a.min(b), a.max(b)));
-        if fault.is_none() && first.live().is_none() && second.live().is_none() {
+        if fault.is_none() && first.live_snapshot().is_none() && second.live_snapshot().is_none() {
             return None;
         }
         let fault = fault.copied().unwrap_or_default();
@@ -356,12 +364,12 @@ fn link_views(
         // A member reports a rate only for a peer that it has a link to.
         let up = rate_a_to_b.or(rate_b_to_a).is_some() && !fault.cut && !is_stopped;
         let rate = |rate: Option<&u64>| rate.copied().filter(|_| up).unwrap_or(0);
-        let measured = [(first, b), (second, a)]
+        let link_qualities = [(first, b), (second, a)]
             .into_iter()
-            .filter_map(|(end, to)| end.live()?.links.get(&to).filter(|_| up));
+            .filter_map(|(end, to)| end.live_snapshot()?.links.get(&to).filter(|_| up));
         Some(LinkView {
-            round_trip_ms: measured.clone().map(|it| it.round_trip).min().map(millis),
-            packet_loss: measured.filter_map(|it| it.loss).reduce(f32::max),
+            round_trip_ms: link_qualities.clone().map(|it| it.round_trip).min().map(millis),
+            packet_loss: link_qualities.filter_map(|it| it.loss).reduce(f32::max),
             a: a.to_string(),
             b: b.to_string(),
             up,
@@ -385,9 +393,9 @@ pub(super) mod tests {
         let peer = Peer { id: NodeId(id), name: format!("n{id}"), presence: Presence::Up };
         ObservedMember {
             peer,
-            last: Some(Arc::new(last)),
-            previous: None,
-            age: Some(Duration::ZERO),
+            last_snapshot: Some(Arc::new(last)),
+            previous_snapshot: None,
+            snapshot_age: Some(Duration::ZERO),
         }
     }
 
@@ -446,7 +454,7 @@ pub(super) mod tests {
         };
         let rate = |previous, last| {
             let observed =
-                ObservedMember { previous: Some(Arc::new(previous)), ..observed(1, last) };
+                ObservedMember { previous_snapshot: Some(Arc::new(previous)), ..observed(1, last) };
             observed.send_rates().collect::<Vec<_>>()
         };
         assert_eq!(rate(sent(1000, 100), sent(1500, 600)), [(NodeId(2), 1000)]);

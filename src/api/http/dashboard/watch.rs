@@ -38,7 +38,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(6);
 pub(super) struct SnapshotPoller {
     /// Held while a view is made, so that concurrent viewers share it.
     latest: async_std::sync::Mutex<LatestView>,
-    samples: Arc<Mutex<BTreeMap<NodeId, Samples>>>,
+    snapshots: Arc<Mutex<BTreeMap<NodeId, MemberSnapshots>>>,
 }
 
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ struct LatestView {
 
 /// The snapshots received from one member.
 #[derive(Debug, Default)]
-struct Samples {
+struct MemberSnapshots {
     /// The last snapshot, and when it was requested.
     last: Option<(Instant, Arc<Snapshot>)>,
     previous: Option<Arc<Snapshot>>,
@@ -60,7 +60,7 @@ struct Samples {
 
 impl SnapshotPoller {
     /// Returns the current view as a server-sent event, and the time until the next one.
-    pub(super) async fn event(&self, dashboard: &Dashboard, node: &Node) -> (Bytes, Duration) {
+    pub(super) async fn view_event(&self, dashboard: &Dashboard, node: &Node) -> (Bytes, Duration) {
         let mut latest = self.latest.lock().await;
         let peers = dashboard.cluster.peers();
         let count = u32::try_from(peers.len()).unwrap_or(u32::MAX);
@@ -70,7 +70,7 @@ impl SnapshotPoller {
                 return (event.clone(), interval);
             }
             // The dashboard has had no viewers for a while. Drop the old snapshots, which would be shown as current.
-            Some((made_at, _)) if made_at.elapsed() > SILENCE_MAX => self.samples.lock().clear(),
+            Some((made_at, _)) if made_at.elapsed() > SILENCE_MAX => self.snapshots.lock().clear(),
             _ => {}
         }
         self.poll(&dashboard.cluster, &peers).await;
@@ -84,51 +84,51 @@ impl SnapshotPoller {
 
     /// Requests a snapshot from each of `peers`, and waits up to `POLL_WAIT` for the answers.
     async fn poll(&self, cluster: &Cluster, peers: &[Peer]) {
-        self.samples.lock().retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+        self.snapshots.lock().retain(|id, _| peers.iter().any(|peer| peer.id == *id));
         let requested_at = Instant::now();
-        let spawn = |peer: &Peer| {
-            let (cluster, samples, id) = (cluster.clone(), Arc::clone(&self.samples), peer.id);
-            samples.lock().entry(id).or_default().silent_since.get_or_insert(requested_at);
+        let spawn_poll = |peer: &Peer| {
+            let (cluster, snapshots, id) = (cluster.clone(), Arc::clone(&self.snapshots), peer.id);
+            snapshots.lock().entry(id).or_default().silent_since.get_or_insert(requested_at);
             task::spawn(async move {
                 if let Some(snapshot) = cluster.snapshot(id).await {
-                    samples.lock().entry(id).or_default().add(requested_at, snapshot);
+                    snapshots.lock().entry(id).or_default().add(requested_at, snapshot);
                 }
             })
         };
-        let polls: Vec<_> = peers.iter().map(spawn).collect();
-        let all = async {
+        let polls: Vec<_> = peers.iter().map(spawn_poll).collect();
+        let all_polls = async {
             for poll in polls {
                 poll.await;
             }
         };
         // Polls that miss the timeout keep running, and the next view uses their results.
-        let _ = timeout(POLL_WAIT, all).await;
+        let _ = timeout(POLL_WAIT, all_polls).await;
     }
 
     /// Pairs each peer with its snapshots, and marks a peer that has been silent for too long as unreachable.
     fn observed_members(&self, peers: Vec<Peer>) -> Vec<ObservedMember> {
-        let all = self.samples.lock();
+        let snapshots_by_member = self.snapshots.lock();
         let observe = |mut peer: Peer| {
-            let samples = all.get(&peer.id);
-            let silent_since = samples.and_then(|it| it.silent_since);
+            let snapshots = snapshots_by_member.get(&peer.id);
+            let silent_since = snapshots.and_then(|it| it.silent_since);
             if peer.presence == Presence::Up
                 && silent_since.is_some_and(|since| since.elapsed() > SILENCE_MAX)
             {
                 peer.presence = Presence::Unreachable;
             }
-            let last = samples.and_then(|it| it.last.as_ref());
+            let last = snapshots.and_then(|it| it.last.as_ref());
             ObservedMember {
                 peer,
-                age: last.map(|(requested_at, _)| requested_at.elapsed()),
-                last: last.map(|(_, snapshot)| Arc::clone(snapshot)),
-                previous: samples.and_then(|it| it.previous.clone()),
+                snapshot_age: last.map(|(requested_at, _)| requested_at.elapsed()),
+                last_snapshot: last.map(|(_, snapshot)| Arc::clone(snapshot)),
+                previous_snapshot: snapshots.and_then(|it| it.previous.clone()),
             }
         };
         peers.into_iter().map(observe).collect()
     }
 }
 
-impl Samples {
+impl MemberSnapshots {
     /// Records a response. Polls overlap, so the snapshot is kept only if it was requested after the last one.
     fn add(&mut self, requested_at: Instant, snapshot: Snapshot) {
         self.silent_since = None;

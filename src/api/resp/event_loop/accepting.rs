@@ -20,7 +20,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How many connections one tick (iteration of the event loop) accepts. Each uses a reserved file descriptor until it
 /// is admitted or rejected.
-const ACCEPTED_MAX: usize = 16;
+const ACCEPTS_PER_TICK_MAX: usize = 16;
 
 /// How many unanswered keepalive probes close a connection. As in Redis, the first is sent after an idle time of
 /// `KEEPALIVE`, and together they take the same time again.
@@ -39,38 +39,42 @@ const TOO_MANY_CLIENTS_ERROR: &str = "-ERR max number of clients reached\r\n";
 impl EventLoop {
     /// Accepts pending connections.
     pub(super) fn accept(&mut self) {
-        let Some(listener) = self.listener.as_ref().filter(|_| self.accept_pending) else {
-            self.accept_pending = false;
+        let Some(listening_socket) =
+            self.listening_socket.as_ref().filter(|_| self.is_accept_pending)
+        else {
+            self.is_accept_pending = false;
             return;
         };
-        let mut arrived = Vec::new();
-        let mut failed = None;
-        while arrived.len() < ACCEPTED_MAX && self.accept_pending {
-            match listener.accept() {
-                Ok(accepted) => arrived.push(accepted),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.accept_pending = false,
+        let mut new_connections = Vec::new();
+        let mut accept_error = None;
+        while new_connections.len() < ACCEPTS_PER_TICK_MAX && self.is_accept_pending {
+            match listening_socket.accept() {
+                Ok(accepted) => new_connections.push(accepted),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.is_accept_pending = false
+                }
                 Err(error)
                     if matches!(
                         error.kind(),
                         ErrorKind::ConnectionAborted | ErrorKind::Interrupted
                     ) => {}
                 Err(error) => {
-                    self.accept_pending = false;
+                    self.is_accept_pending = false;
                     self.accept_retry_at = Some(Instant::now() + ACCEPT_PAUSE);
-                    failed = Some(error);
+                    accept_error = Some(error);
                 }
             }
         }
-        for (stream, peer) in arrived {
+        for (stream, peer) in new_connections {
             self.assign(stream, peer);
         }
         // Log only the first failure, not ten a second for as long as the error lasts.
-        if let Some(error) = failed
-            && !std::mem::replace(&mut self.accepting_fails, true)
+        if let Some(error) = accept_error
+            && !std::mem::replace(&mut self.is_accept_failing, true)
         {
             log::warn!("cannot accept a Redis client: {error}");
         } else if self.accept_retry_at.is_none() {
-            self.accepting_fails = false;
+            self.is_accept_failing = false;
         }
     }
 

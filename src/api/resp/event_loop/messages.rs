@@ -1,7 +1,7 @@
 //! Delivers messages to an event loop's subscribers and monitors.
 
-use super::{EventLoop, connection_by_key};
-use crate::api::resp::completions::{Completion, ConnectionKey};
+use super::{EventLoop, connection_by_id};
+use crate::api::resp::completions::{Completion, ConnectionId};
 use crate::api::resp::pubsub;
 use crate::api::resp::reply::Replies;
 use crate::protocol::message::Published;
@@ -14,13 +14,13 @@ impl EventLoop {
             Completion::PublishedTo(keys, messages) => {
                 self.deliver_to_subscribers(&messages, |key| keys.contains(&key))
             }
-            Completion::Changed(changes, notify) => {
+            Completion::KeysChanged(changes, notify) => {
                 for (key, change) in changes.iter() {
                     let messages: Vec<_> = notify.messages(key, *change).collect();
                     self.deliver_to_subscribers(&messages, |_| true);
                 }
             }
-            Completion::Monitored(keys, lines) => {
+            Completion::MonitorLines(keys, lines) => {
                 keys.into_iter().for_each(|key| self.deliver_to_client(key, &lines, "monitor"))
             }
             other => unreachable!("{other:?} has no messages"),
@@ -31,7 +31,7 @@ impl EventLoop {
     fn deliver_to_subscribers(
         &mut self,
         messages: &[Published],
-        is_recipient: impl Fn(ConnectionKey) -> bool,
+        is_recipient: impl Fn(ConnectionId) -> bool,
     ) {
         for Published { channel, message } in messages {
             // Clients with the same pattern and protocol version get the same bytes, so reuse the last (pattern,
@@ -39,7 +39,7 @@ impl EventLoop {
             let mut last_encoded: Option<(Option<Box<[u8]>>, Replies)> = None;
             for (key, pattern) in self.shared.subscriptions.receivers(channel) {
                 let Some(connection) =
-                    connection_by_key(&mut self.connections, key).filter(|_| is_recipient(key))
+                    connection_by_id(&mut self.connections, key).filter(|_| is_recipient(key))
                 else {
                     continue;
                 };
@@ -59,13 +59,18 @@ impl EventLoop {
 
     /// Queues an encoded message for one client, and disconnects the client if it exceeds its output buffer limits.
     /// `role` is for the log.
-    fn deliver_to_client(&mut self, key: ConnectionKey, bytes: &Replies, role: &str) {
-        let Some(connection) = connection_by_key(&mut self.connections, key) else { return };
+    fn deliver_to_client(&mut self, connection_id: ConnectionId, bytes: &Replies, role: &str) {
+        let Some(connection) = connection_by_id(&mut self.connections, connection_id) else {
+            return;
+        };
         if connection.deliver(bytes, &mut self.reply_buffers) {
-            log::warn!("disconnecting {role} {}: output buffer limit exceeded", key.id);
-            self.drop_connection(key.index);
+            log::warn!(
+                "disconnecting {role} {}: output buffer limit exceeded",
+                connection_id.client_id
+            );
+            self.drop_connection(connection_id.index);
         } else {
-            self.message_receivers.insert(key.index);
+            self.message_receivers.insert(connection_id.index);
         }
     }
 }

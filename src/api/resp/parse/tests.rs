@@ -115,7 +115,7 @@ proptest! {
         requests.space(&Buffers::new()).unwrap()[..bytes.len()].copy_from_slice(&bytes);
         requests.filled(bytes.len());
         for done in 0..sent.len() {
-            let previewed: Vec<_> = requests.peek_upcoming().map(|hint| (hint.key, hint.last)).collect();
+            let previewed: Vec<_> = requests.peek_upcoming().map(|hint| (hint.key, hint.last_argument)).collect();
             let expected = sent[done..].iter().map(|request| (&request[1][..], &request[request.len() - 1][..]));
             prop_assert!(previewed.starts_with(&expected.collect::<Vec<_>>()));
             prop_assert_eq!(requests.next(Trust::Authenticated).unwrap().unwrap().at(1), &sent[done][1]);

@@ -26,7 +26,7 @@ pub(super) fn may_block(command: &Command, arguments: Arguments<'_>) -> bool {
 }
 
 impl Session {
-    /// Stores a blocking command in `self.blocking` for the event loop to run, or writes an error reply if the command
+    /// Stores a blocking command in `self.blocking_command` for the event loop to run, or writes an error reply if the command
     /// is refused. An asynchronous `FLUSHDB` or `FLUSHALL` in eventual mode takes this path too.
     pub(super) fn prepare_blocking(
         &mut self,
@@ -36,9 +36,10 @@ impl Session {
         replies: &mut Replies,
     ) {
         // Build the task only to validate the command. Each attempt builds its own from the arguments.
-        let parsed = self
-            .with_task(shared, batch, call, replies, |_, _, task, _| (task.context, task.flush()));
-        self.blocking = parsed.map(|(context, flush)| {
+        let parsed = self.with_task(shared, batch, call, replies, |_, _, task, _| {
+            (task.context, task.flush_scope())
+        });
+        self.blocking_command = parsed.map(|(context, flush)| {
             Box::new(BlockingCommand {
                 arguments: call.arguments.iter().map(<[u8]>::to_vec).collect(),
                 context: Context { may_block: true, ..context },

@@ -6,7 +6,7 @@
 //! that moves between nodes reads its own writes.
 
 use crate::api::resp::completions::{Found, WaitResult};
-use crate::api::resp::shared::{Shared, is_cluster};
+use crate::api::resp::shared::{Shared, is_partitioned_node};
 use crate::api::resp::write_id::WriteIdFormat;
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,12 @@ const TRACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Session {
     /// `QUORUMOR.STAMP`: replies with the id of this connection's last write.
-    pub(super) fn stamp(&self, shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
+    pub(super) fn reply_last_write_id(
+        &self,
+        shared: &Shared,
+        batch: &mut Batch<'_>,
+        replies: &mut Replies,
+    ) {
         // Send the batched pushes now, so that the write is on its way when the client waits for it at another node.
         batch.unlock();
         shared.node().home().lock().send_pushes();
@@ -126,7 +131,7 @@ pub(super) fn reply_holders(
 }
 
 /// `QUORUMOR.WHY key [field]`: reports the winning write and the concurrent writes that lost.
-pub(super) fn why(
+pub(super) fn explain_key(
     shared: &Shared,
     batch: &mut Batch<'_>,
     handle: &ClientHandle,
@@ -136,15 +141,15 @@ pub(super) fn why(
     if arguments.len() > 3 {
         return replies.error("ERR wrong number of arguments for 'quorumor.why' command");
     }
-    let (key, field, wall) = (arguments.at(1), arguments.get(2), batch.now);
-    let stored_key = handle.database().stored(key);
-    let (node, shard) = (shared.node(), shared.node().host().shards().shard_of(key));
+    let (key, field, wall_time) = (arguments.at(1), arguments.get(2), batch.now);
+    let stored_key = handle.database().stored_key(key);
+    let (node, shard) = (shared.node(), shared.node().host().effective_layout().shard_of(key));
     batch.unlock();
     let Some(replica) = node.router().serving_replica(shard) else {
         let topology = node.redis().topology(handle.local_address());
-        let holder = topology
+        let endpoint = topology
             .and_then(|topology| topology.shards.get(usize::from(shard.0))?.reachable().next());
-        let advice = match holder.and_then(|holder| holder.address) {
+        let advice = match endpoint.and_then(|endpoint| endpoint.address) {
             Some(address) => format!("ask the node at {address}"),
             None => "ask a node that `quorumor shards` lists for it".to_owned(),
         };
@@ -152,26 +157,26 @@ pub(super) fn why(
             "ERR the key is in shard {shard}, which this node does not hold: {advice}"
         ));
     };
-    let why = replica.lock().shard().why(node.now(), wall, &stored_key, field);
-    reply_why(key, shard, WriteIdFormat::of(node), &why, replies);
+    let explanation = replica.lock().shard().why(node.now(), wall_time, &stored_key, field);
+    reply_explanation(key, shard, WriteIdFormat::of(node), &explanation, replies);
 }
 
 /// Writes the reply to `QUORUMOR.WHY`. The winner's `seen-ms-ago` says how long ago it arrived at this node, and a
 /// loser's how long ago this node detected the conflict.
-fn reply_why(
+fn reply_explanation(
     key: &[u8],
     shard: ShardId,
     id_format: WriteIdFormat,
-    why: &Why,
+    explanation: &Why,
     replies: &mut Replies,
 ) {
     replies.map(4);
     replies.bulk("key");
     replies.bulk(key);
     replies.bulk("kind");
-    replies.bulk(why.kind);
+    replies.bulk(explanation.kind);
     replies.bulk("winner");
-    match &why.winner {
+    match &explanation.winner {
         None => replies.null(),
         Some(Winner { stamp, dot, writer, bytes, ago }) => {
             replies.map(6);
@@ -192,8 +197,8 @@ fn reply_why(
         }
     }
     replies.bulk("losers");
-    replies.array(why.losers.len());
-    for Loser { stamp, writer, to, ago } in &why.losers {
+    replies.array(explanation.losers.len());
+    for Loser { stamp, writer, to, ago } in &explanation.losers {
         replies.map(6);
         replies.bulk("stamp");
         replies.bulk(stamp.to_string());
@@ -224,7 +229,7 @@ fn reply_writer(writer: &Writer, replies: &mut Replies) {
 }
 
 /// `ROLE`: every node accepts writes, so it reports `master`. It has no replicas in Redis' sense.
-pub(super) fn role(replies: &mut Replies) {
+pub(super) fn reply_role(replies: &mut Replies) {
     replies.array(3);
     replies.bulk("master");
     replies.integer(0);
@@ -232,7 +237,7 @@ pub(super) fn role(replies: &mut Replies) {
 }
 
 /// `QUORUMOR.MEMBERS`.
-pub(super) fn members(shared: &Shared, replies: &mut Replies) {
+pub(super) fn reply_members(shared: &Shared, replies: &mut Replies) {
     let members = shared.node().members();
     replies.array(members.len());
     for member in members {
@@ -250,14 +255,14 @@ pub(super) fn members(shared: &Shared, replies: &mut Replies) {
     }
 }
 
-/// `QUORUMOR.DIGEST`: the node's version vector, both as a hash (`digest`) and by origin, and the fingerprint of its
+/// `QUORUMOR.DIGEST`: the node's version vector, both as a hash (`reply_digests`) and by origin, and the fingerprint of its
 /// data. Nodes with equal hashes hold the same writes, so different fingerprints then mean corruption.
 ///
 /// A partitioned node replies with a list that has one entry for each of its replicas.
-pub(super) fn digest(shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
-    if !is_cluster(shared) {
+pub(super) fn reply_digests(shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
+    if !is_partitioned_node(shared) {
         replies.map(4);
-        return reply_digest(batch.lock().shard(), replies);
+        return write_digest_entries(batch.lock_home().shard(), replies);
     }
     batch.unlock();
     let replicas = shared.node().replicas().data();
@@ -267,12 +272,12 @@ pub(super) fn digest(shared: &Shared, batch: &mut Batch<'_>, replies: &mut Repli
         replies.map(5);
         replies.bulk("shard");
         replies.integer(guard.shard().config().shard.0.into());
-        reply_digest(guard.shard(), replies);
+        write_digest_entries(guard.shard(), replies);
     }
 }
 
 /// Writes the four map entries that summarize one replica's data.
-fn reply_digest(shard: &Shard, replies: &mut Replies) {
+fn write_digest_entries(shard: &Shard, replies: &mut Replies) {
     let (digest, fingerprint) = shard.summary();
     replies.bulk("digest");
     replies.bulk(digest.to_string());
@@ -283,15 +288,15 @@ fn reply_digest(shard: &Shard, replies: &mut Replies) {
     replies.bulk("origins");
     let vector = shard.vector();
     replies.array(vector.len());
-    for (origin, held) in vector.iter() {
+    for (origin, sequence_numbers) in vector.iter() {
         replies.map(3);
         replies.bulk("origin");
         replies.bulk(origin.to_string());
-        // The node holds all of the origin's writes up to `held-to`. Between that and `last`, some are missing.
+        // The node holds all of the origin's writes up to `sequence_numbers-to`. Between that and `last`, some are missing.
         replies.bulk("held-to");
-        replies.bulk_integer(held.dense());
+        replies.bulk_integer(sequence_numbers.dense());
         replies.bulk("last");
-        replies.bulk_integer(held.last());
+        replies.bulk_integer(sequence_numbers.last());
     }
 }
 

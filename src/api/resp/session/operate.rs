@@ -19,7 +19,7 @@ use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::operation::{Keys, Mode, Operation, Text, When};
-use crate::protocol::order::{self, Access, Path, Place};
+use crate::protocol::order::{self, Access, ExecutionSite, Path};
 use crate::server::admin::diagnosis;
 use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Submitted};
@@ -28,7 +28,7 @@ use crate::server::requests::policy::ConditionalWrites;
 /// The most arguments that a command may have to count as running in constant time (`Client::is_brief`). It must also
 /// be `SET`, or have Redis' flag `fast`. Before any other command, the output that other threads left in the shard is
 /// flushed, so that it is not delayed for long.
-const BRIEF_ARGUMENTS_MAX: usize = 64;
+const BRIEF_COMMAND_ARGUMENTS_MAX: usize = 64;
 
 impl Session {
     /// Submits a command on keys, `WATCH` or `EXEC`. Returns `SessionFlow::Retry` instead if the command could overtake
@@ -42,20 +42,20 @@ impl Session {
         replies: &mut Replies,
     ) -> Result<SessionFlow, Busy> {
         let access = Access::of_command(call.command);
-        let accepts_stale = access == Access::Read && self.handle.reads_locally();
-        let path = order::path(access, accepts_stale, batch.place());
+        let accepts_stale = access == Access::OtherRead && self.handle.reads_locally();
+        let path = order::path(access, accepts_stale, batch.execution_target());
         // `admit` returns the new value of `self.in_flight`, which is stored below only if this task is deferred too.
-        let Some(in_flight_if_deferred) = self.in_flight.admit(access, path, batch.lock_number())
+        let Some(in_flight_if_deferred) = self.in_flight.admit(access, path, batch.unlock_count())
         else {
             return Ok(SessionFlow::Retry);
         };
         let database = self.handle.database();
         let is_brief = (call.command.flags.has(Flags::FAST) || call.command.verb == Verb::Set)
-            && call.arguments.len() <= BRIEF_ARGUMENTS_MAX;
+            && call.arguments.len() <= BRIEF_COMMAND_ARGUMENTS_MAX;
         let client = Client {
             id: self.handle.id(),
             accepts_stale,
-            is_writing: in_flight_if_deferred.is_writing(),
+            run_began_with_write: in_flight_if_deferred.began_with_write(),
             is_brief,
         };
         // Outside database 0, a key is stored under a name that includes its database. The fast paths do not translate
@@ -69,7 +69,7 @@ impl Session {
         let is_deferred = match access {
             Access::Transaction => self.exec(shared, batch, client, replies),
             Access::Watch => {
-                let context = self.context(batch);
+                let context = self.task_context(batch);
                 self.transaction.watch(shared, batch, client, context, call.arguments, replies)
             }
             _ => self
@@ -92,7 +92,7 @@ impl Session {
 
     /// Returns the connection's settings that accompany each task.
     #[inline]
-    pub(super) fn context(&self, batch: &Batch<'_>) -> Context {
+    pub(super) fn task_context(&self, batch: &Batch<'_>) -> Context {
         // `quorumor import` and `restore --as-new` may write the same key at two nodes. From wire level 26 their tasks
         // are marked `is_copy`, which makes them choose cells that merge into one value in that case.
         let is_copy = self.is_importing && batch.requests.wire_level() >= LEVEL_26;
@@ -109,7 +109,7 @@ impl Session {
         }
     }
 
-    /// Builds a command's task and passes it to `run`. If the command is refused, writes the error and returns `None`.
+    /// Builds a command's task and passes it to `use_task`. If the command is refused, writes the error and returns `None`.
     #[inline]
     pub(super) fn with_task<'b, T>(
         &mut self,
@@ -117,19 +117,19 @@ impl Session {
         batch: &mut Batch<'b>,
         call: Call<'_, '_>,
         replies: &mut Replies,
-        run: impl FnOnce(&mut Self, &mut Batch<'b>, &Task<'_>, &mut Replies) -> T,
+        use_task: impl FnOnce(&mut Self, &mut Batch<'b>, &Task<'_>, &mut Replies) -> T,
     ) -> Option<T> {
         let refuse = |error: CommandError, replies: &mut Replies| {
             replies.error(error.text(call.command.name))
         };
         let script =
             scripts::script_of(shared, call).map_err(|error| refuse(error, replies)).ok()?;
-        let context = self.context(batch);
+        let context = self.task_context(batch);
         let step = parse_step(batch, context, call, script.as_deref(), replies)?
             .map_err(|error| refuse(error, replies))
             .ok()?;
         let task = Task::new(context, step);
-        Some(run(self, batch, &task, replies))
+        Some(use_task(self, batch, &task, replies))
     }
 
     /// Answers a plain `GET`, `MGET` or `SET` without a task. Returns whether it did.
@@ -142,15 +142,17 @@ impl Session {
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
         let access = match command.verb {
-            Verb::Get => Access::Lookup,
+            Verb::Get => Access::NamedKeysRead,
             // In a partitioned cluster, the keys of an `MGET` may be in several shards.
-            // `Place::Remote` stands for such a cluster here.
-            Verb::Mget if batch.place() != Place::Remote => Access::Lookup,
+            // `ExecutionSite::Remote` stands for such a cluster here.
+            Verb::Mget if batch.execution_target() != ExecutionSite::Remote => {
+                Access::NamedKeysRead
+            }
             Verb::Set if arguments.len() == 3 => Access::of_set(arguments.at(1), arguments.at(2)),
             _ => return Ok(false),
         };
         let Some(own_replica) = batch.replica_of(arguments.at(1)) else { return Ok(false) };
-        match order::path(access, client.accepts_stale, own_replica.replica.place()) {
+        match order::path(access, client.accepts_stale, own_replica.replica.execution_target()) {
             Path::Read if command.verb == Verb::Get => {
                 keys::get(batch, own_replica, arguments, replies)?
             }
@@ -182,7 +184,8 @@ impl Session {
         // The fast path for `KEYS` reads the local replica page by page, and unlocks it in between. It is used only if
         // the listener has no other event loops (*siblings*), whose clients could write between the pages.
         if let Step::Operation(Operation::Keys(Keys::All { pattern })) = task.step
-            && order::path(Access::Lookup, client.accepts_stale, batch.place()) == Path::Read
+            && order::path(Access::NamedKeysRead, client.accepts_stale, batch.execution_target())
+                == Path::Read
             && !batch.has_siblings()
         {
             keys::keys(batch, task.context.database, &pattern, replies);
@@ -199,7 +202,7 @@ impl Session {
                 return Ok(false);
             }
             Submitted::Later(token) => {
-                replies.reserve(token, |outcome, replies| outcome.write(replies))
+                replies.defer(token, |outcome, replies| outcome.write(replies))
             }
         }
         Ok(true)
@@ -225,7 +228,7 @@ pub(super) fn parse_step<'a>(
     };
     if let Ok(step) = &parsed
         && batch.requests.router.mode() == Mode::Eventual
-        && let Some(text) = step.refusal(context.decides_locally, || {
+        && let Some(text) = step.refusal_text(context.decides_locally, || {
             format!("'{}'", name_with_option(call.command, step))
         })
     {

@@ -62,11 +62,11 @@ impl Session {
         replies: &mut Replies,
     ) -> SessionFlow {
         let killed = shared.clients().close_matching(filters, &self.handle);
-        let (answer, targets) = (killed.answer, killed.others);
+        let (answer, targets) = (killed.answer, killed.closed_others);
         if targets.is_empty() {
             answer.write(replies);
         } else {
-            shared.threads.broadcast(|| Completion::Killed);
+            shared.threads.broadcast(|| Completion::ConnectionsKilled);
             let caller = Arc::clone(&self.handle);
             shared.reply_later(replies, async move {
                 let all_closed = async {

@@ -64,35 +64,35 @@ const KEYLESS_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// One client's `WATCH` state.
 #[derive(Debug, Default)]
-struct Watched {
+struct WatchState {
     /// The keys that must stay unchanged, with their *versions* at the time of `WATCH`. Here a version is a hash of the
     /// key's live cells.
     keys: Vec<(Database, Vec<u8>, Version)>,
     /// Whether a `WATCH` was refused. `WATCH` cannot fail in Redis, so many clients ignore its reply. The next `EXEC`
     /// therefore fails, instead of running unguarded.
-    failed: bool,
+    was_refused: bool,
 }
 
 /// One client's transaction state.
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     /// The commands queued since `MULTI`; `None` outside a transaction.
-    queued: Option<Queue>,
+    queue: Option<CommandQueue>,
     /// Shared with the callbacks of deferred `WATCH` replies.
-    watched: Arc<Mutex<Watched>>,
+    watched: Arc<Mutex<WatchState>>,
 }
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
-struct Queue {
-    requests: Vec<(&'static Command, OwnedArguments)>,
+struct CommandQueue {
+    commands: Vec<(&'static Command, OwnedArguments)>,
     bytes: usize,
     /// Whether a command was refused, so that `EXEC` must fail.
     is_aborted: bool,
 }
 
 /// How `EXEC` handles a queued command.
-enum Planned {
+enum CommandPlan {
     /// A step of the task, with its script if it has one.
     Step(Option<Arc<Script>>),
     /// A `SELECT`, which changes the database of the steps after it.
@@ -116,23 +116,23 @@ impl Transaction {
     /// Whether commands are queued rather than executed.
     #[inline]
     pub(super) fn is_open(&self) -> bool {
-        self.queued.is_some()
+        self.queue.is_some()
     }
 
     /// Returns the number of queued commands, or `None` outside a transaction.
-    pub(super) fn length(&self) -> Option<usize> {
-        self.queued.as_ref().map(|queue| queue.requests.len())
+    pub(super) fn queued_count(&self) -> Option<usize> {
+        self.queue.as_ref().map(|queue| queue.commands.len())
     }
 
     /// The queued commands.
     pub(super) fn calls(&self) -> impl Iterator<Item = Call<'static, '_>> {
-        let requests = self.queued.iter().flat_map(|queue| &queue.requests);
-        requests.map(|(command, request)| Call { command, arguments: request.arguments() })
+        let commands = self.queue.iter().flat_map(|queue| &queue.commands);
+        commands.map(|(command, request)| Call { command, arguments: request.arguments() })
     }
 
     /// Records that a command was refused before it could be queued. A refused `EXEC` ends the transaction.
     pub(super) fn on_refused(&mut self, refusal: Refusal) {
-        match (refusal, &mut self.queued) {
+        match (refusal, &mut self.queue) {
             (Refusal::Arity(command), _) if command.verb == Verb::Exec => *self = Self::default(),
             (_, Some(queue)) => queue.is_aborted = true,
             (_, None) => {}
@@ -141,28 +141,28 @@ impl Transaction {
 
     /// Records that the node cannot serve a command now (`-LOADING`), so that its transaction fails. This ends the
     /// transaction if the command is `EXEC`.
-    pub(super) fn on_not_served(&mut self, command: &Command) {
+    pub(super) fn on_loading_refusal(&mut self, command: &Command) {
         if command.verb == Verb::Exec {
             *self = Self::default();
-        } else if let Some(queue) = &mut self.queued {
+        } else if let Some(queue) = &mut self.queue {
             queue.is_aborted = true;
         } else if command.verb == Verb::Watch {
-            self.watched.lock().failed = true;
+            self.watched.lock().was_refused = true;
         }
     }
 
     /// `MULTI`.
     pub(super) fn begin(&mut self, replies: &mut Replies) {
-        if self.queued.is_some() {
+        if self.queue.is_some() {
             return replies.error("ERR MULTI calls can not be nested");
         }
-        self.queued = Some(Queue::default());
+        self.queue = Some(CommandQueue::default());
         replies.ok();
     }
 
     /// `DISCARD`.
     pub(super) fn discard(&mut self, replies: &mut Replies) {
-        if self.queued.is_none() {
+        if self.queue.is_none() {
             return replies.error("ERR DISCARD without MULTI");
         }
         *self = Self::default();
@@ -183,14 +183,14 @@ impl Transaction {
         if self.is_open() {
             return reply_error(replies, NESTED_WATCH);
         } else if batch.requests.router.mode() == Mode::Eventual && !context.decides_locally {
-            self.watched.lock().failed = true;
+            self.watched.lock().was_refused = true;
             // `Why::Together` makes the error say that the command needs strong mode to make several commands atomic.
             needs_strong(replies, "WATCH", Why::Together);
             return Ok(false);
         }
         let keys: Vec<_> = arguments.skip(1).iter().map(<[u8]>::to_vec).collect();
         if self.watched.lock().keys.len() + keys.len() > WATCHED_MAX {
-            self.watched.lock().failed = true;
+            self.watched.lock().was_refused = true;
             return reply_error(replies, "ERR too many keys are watched");
         }
         let operation =
@@ -198,26 +198,27 @@ impl Transaction {
         let task = Task::new(context, Step::Operation(operation));
         let submitted = batch.submit(client, &task, || shared.answers().token())?;
         let watched = Arc::clone(&self.watched);
-        let record_versions = move |outcome: Outcome, replies: &mut Replies| match outcome.answer {
-            Ok(Answer::Array(versions)) => {
-                let entry = |(key, answer)| match answer {
-                    Answer::Integer(version) => {
-                        (context.database, key, Version(version.cast_unsigned()))
-                    }
-                    _ => (context.database, key, Version::default()),
-                };
-                watched.lock().keys.extend(keys.into_iter().zip(versions).map(entry));
-                replies.ok();
-            }
-            _ => {
-                watched.lock().failed = true;
-                outcome.write(replies);
-            }
-        };
+        let record_watch_hashes =
+            move |outcome: Outcome, replies: &mut Replies| match outcome.answer {
+                Ok(Answer::Array(watch_hashes)) => {
+                    let entry = |(key, answer)| match answer {
+                        Answer::Integer(watch_hash) => {
+                            (context.database, key, Version(watch_hash.cast_unsigned()))
+                        }
+                        _ => (context.database, key, Version::default()),
+                    };
+                    watched.lock().keys.extend(keys.into_iter().zip(watch_hashes).map(entry));
+                    replies.ok();
+                }
+                _ => {
+                    watched.lock().was_refused = true;
+                    outcome.write(replies);
+                }
+            };
         let is_deferred = matches!(submitted, Submitted::Later(_));
         match submitted {
-            Submitted::Later(token) => replies.reserve(token, record_versions),
-            Submitted::Done(outcome) => record_versions(outcome, replies),
+            Submitted::Later(token) => replies.defer(token, record_watch_hashes),
+            Submitted::Done(outcome) => record_watch_hashes(outcome, replies),
         }
         Ok(is_deferred)
     }
@@ -237,10 +238,10 @@ impl Transaction {
         arguments: Arguments<'_>,
         replies: &mut Replies,
     ) {
-        let Some(queue) = &mut self.queued else { return };
+        let Some(queue) = &mut self.queue else { return };
         let request = OwnedArguments::of(arguments);
         queue.bytes += request.bytes();
-        if queue.bytes > WRITE_BYTES_MAX || queue.requests.len() >= BATCH_MAX {
+        if queue.bytes > WRITE_BYTES_MAX || queue.commands.len() >= BATCH_MAX {
             queue.is_aborted = true;
             return replies.error("ERR the transaction is too large");
         }
@@ -253,7 +254,7 @@ impl Transaction {
             _ => parse_step(batch, context, Call { command, arguments }, None, replies).is_some(),
         };
         if is_accepted {
-            queue.requests.push((command, request));
+            queue.commands.push((command, request));
             replies.simple("QUEUED");
         }
         queue.is_aborted |= !is_accepted;
@@ -297,30 +298,31 @@ impl Session {
         client: Client,
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
-        let Some(Queue { requests, is_aborted, bytes }) = self.transaction.queued.take() else {
+        let Some(CommandQueue { commands, is_aborted, bytes }) = self.transaction.queue.take()
+        else {
             return reply_error(replies, "ERR EXEC without MULTI");
         };
         let watched = std::mem::take(&mut *self.transaction.watched.lock());
-        if is_aborted || watched.failed {
+        if is_aborted || watched.was_refused {
             return reply_error(replies, if is_aborted { EXECABORT } else { WATCH_FAILED });
         }
-        let context = self.context(batch);
-        let Some((plans, mut keyless)) = self.plan_commands(shared, batch, &requests) else {
+        let context = self.task_context(batch);
+        let Some((plans, mut keyless)) = self.plan_commands(shared, batch, &commands) else {
             return reply_error(
                 replies,
                 "ERR the replies of the transaction are too large; nothing was changed",
             );
         };
         let (mut steps, mut database) = (Vec::with_capacity(plans.len()), context.database);
-        for (index, ((command, request), plan)) in requests.iter().zip(&plans).enumerate() {
+        for (index, ((command, request), plan)) in commands.iter().zip(&plans).enumerate() {
             match plan {
-                Planned::Keyless => {}
-                Planned::Select(selected) => {
+                CommandPlan::Keyless => {}
+                CommandPlan::Select(selected) => {
                     database = *selected;
                     steps.push(Step::Select(database));
                 }
                 // Check the command again, because the mode may have changed since it was queued.
-                Planned::Step(script) => match parse_step(
+                CommandPlan::Step(script) => match parse_step(
                     batch,
                     context,
                     Call { command, arguments: request.arguments() },
@@ -329,19 +331,22 @@ impl Session {
                 ) {
                     None => return Ok(false),
                     Some(Ok(step)) => steps.push(step),
-                    Some(Err(error)) => keyless.add(index, self).error(error.text(command.name)),
+                    Some(Err(error)) => {
+                        keyless.add_reply(index, self).error(error.text(command.name))
+                    }
                 },
             }
         }
         keyless.replies.sort_by_key(|(index, _)| *index);
         keyless.undo_select =
             (database != context.database).then(|| (Arc::clone(&self.handle), context.database));
-        let submitted = batch
-            .submit(client, &batch_task(context, steps, &watched), || shared.answers().token());
+        let submitted = batch.submit(client, &transaction_task(context, steps, &watched), || {
+            shared.answers().token()
+        });
         let Ok(submitted) = submitted else {
             // The shard is busy, so `EXEC` will be retried: restore the transaction. Repeating its keyless commands is
             // harmless.
-            self.transaction.queued = Some(Queue { requests, bytes, is_aborted });
+            self.transaction.queue = Some(CommandQueue { commands, bytes, is_aborted });
             *self.transaction.watched.lock() = watched;
             return Err(Busy);
         };
@@ -351,14 +356,15 @@ impl Session {
             Submitted::Later(token) => {
                 shared.outbox.defer(token, std::mem::take(&mut keyless.published));
                 // The outbox publishes the messages when the outcome arrives, so drop those that `write` returns.
-                replies
-                    .reserve(token, move |outcome, replies| drop(keyless.write(outcome, replies)));
+                replies.defer(token, move |outcome, replies| {
+                    drop(keyless.write_exec_reply(outcome, replies))
+                });
                 Ok(true)
             }
             Submitted::Done(outcome) => {
                 self.writes.record(&outcome);
                 let outcome = diagnosis::explain(shared.node().admin(), outcome);
-                self.published.extend(keyless.write(outcome, replies));
+                self.published.extend(keyless.write_exec_reply(outcome, replies));
                 Ok(false)
             }
         }
@@ -370,26 +376,26 @@ impl Session {
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,
-        requests: &[(&'static Command, OwnedArguments)],
-    ) -> Option<(Vec<Planned>, KeylessResults)> {
-        let (mut keyless, mut bytes) = (KeylessResults::default(), 0);
-        let mut plans = Vec::with_capacity(requests.len());
-        for (index, (command, request)) in requests.iter().enumerate() {
+        commands: &[(&'static Command, OwnedArguments)],
+    ) -> Option<(Vec<CommandPlan>, KeylessResults)> {
+        let (mut keyless, mut reply_bytes) = (KeylessResults::default(), 0);
+        let mut plans = Vec::with_capacity(commands.len());
+        for (index, (command, request)) in commands.iter().enumerate() {
             let arguments = request.arguments();
-            let planned = match command.verb {
-                Verb::Select => {
-                    tools::parse_database(arguments.at(1)).map(Planned::Select).map_err(Vec::from)
-                }
+            let plan = match command.verb {
+                Verb::Select => tools::parse_database(arguments.at(1))
+                    .map(CommandPlan::Select)
+                    .map_err(Vec::from),
                 _ if command.becomes_task() => {
                     scripts::script_of(shared, Call { command, arguments })
-                        .map(Planned::Step)
+                        .map(CommandPlan::Step)
                         .map_err(|error| error.text(command.name))
                 }
-                _ => Ok(Planned::Keyless),
+                _ => Ok(CommandPlan::Keyless),
             };
-            if matches!(planned, Ok(Planned::Keyless) | Err(_)) {
+            if matches!(plan, Ok(CommandPlan::Keyless) | Err(_)) {
                 let mut reply = Replies::new(Vec::new(), self.protocol());
-                match (&planned, command.verb) {
+                match (&plan, command.verb) {
                     (Err(text), _) => reply.error(text),
                     (_, Verb::Unwatch) => reply.ok(),
                     (_, Verb::Ping) => self.ping(arguments, &mut reply),
@@ -414,11 +420,11 @@ impl Session {
                         self.execute_keyless(shared, command, arguments, &mut reply);
                     }
                 }
-                bytes += reply.len();
+                reply_bytes += reply.len();
                 keyless.replies.push((index, reply));
             }
-            plans.push(planned.unwrap_or(Planned::Keyless));
-            if bytes > KEYLESS_REPLY_BYTES_MAX {
+            plans.push(plan.unwrap_or(CommandPlan::Keyless));
+            if reply_bytes > KEYLESS_REPLY_BYTES_MAX {
                 return None;
             }
         }
@@ -428,14 +434,14 @@ impl Session {
 
 impl KeylessResults {
     /// Adds an empty reply buffer for the command at this index.
-    fn add(&mut self, index: usize, session: &Session) -> &mut Replies {
+    fn add_reply(&mut self, index: usize, session: &Session) -> &mut Replies {
         let (_, reply) =
             self.replies.push_mut((index, Replies::new(Vec::new(), session.protocol())));
         reply
     }
 
     /// Writes the reply to `EXEC`. Returns the messages to publish, which are none if the transaction did not execute.
-    fn write(mut self, mut outcome: Outcome, replies: &mut Replies) -> Vec<Published> {
+    fn write_exec_reply(mut self, mut outcome: Outcome, replies: &mut Replies) -> Vec<Published> {
         self.published.extend(take_published(&mut outcome));
         let Ok(Answer::Array(answers)) = outcome.answer else {
             self.undo_select.into_iter().for_each(|(handle, database)| handle.select(database));
@@ -462,8 +468,14 @@ fn reply_error(replies: &mut Replies, error: &str) -> Result<bool, Busy> {
 }
 
 /// Combines the steps and the watched keys into one task.
-fn batch_task<'a>(context: Context, steps: Vec<Step<'a>>, watched: &'a Watched) -> Task<'a> {
-    let watched =
-        watched.keys.iter().map(|(database, key, version)| (*database, Argument(key), *version));
+fn transaction_task<'a>(
+    context: Context,
+    steps: Vec<Step<'a>>,
+    watched: &'a WatchState,
+) -> Task<'a> {
+    let watched = watched
+        .keys
+        .iter()
+        .map(|(database, key, watch_hash)| (*database, Argument(key), *watch_hash));
     Task::new(context, Step::Batch { watched: watched.collect(), steps })
 }

@@ -102,7 +102,7 @@ fn stall_disk(node: &Node) -> impl Sized + use<> {
         }
     });
     node.enter().set(b"k", b"1");
-    node.home().sync();
+    node.home().start_sync();
     stalls.recv_timeout(TIMEOUT).unwrap();
     (resume, hook)
 }

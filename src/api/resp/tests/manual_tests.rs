@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::resp::describe::docs_group;
-use crate::protocol::command::parse::{Call, Command, Flags, OwnedArguments, SERVED};
+use crate::protocol::command::parse::{Call, Command, Flags, OwnedArguments, SUPPORTED};
 use crate::protocol::time::WallTime;
 
 const HEAD: &str = "# Commands
@@ -26,7 +26,7 @@ fn is_refused(arguments: &[&str]) -> Option<bool> {
     let call: OwnedArguments = arguments.iter().map(|argument| argument.as_bytes()).collect();
     let step = Call::new(call.arguments()).ok()?.step(WallTime(0), None)?.ok()?;
     let decides_locally = false;
-    Some(step.refusal(decides_locally, String::new).is_some())
+    Some(step.refusal_text(decides_locally, String::new).is_some())
 }
 
 /// Returns a command's column, and the conditional forms of an otherwise unconditional command, such as `SET` with
@@ -74,7 +74,7 @@ fn classify(command: &Command) -> (usize, Vec<String>) {
 #[test]
 fn the_manual_lists_every_command() {
     let mut groups: BTreeMap<&str, [BTreeSet<String>; 3]> = BTreeMap::new();
-    for command in SERVED {
+    for command in SUPPORTED {
         let columns = groups.entry(docs_group(command)).or_default();
         let (column, conditional_forms) = classify(command);
         columns[column].insert(format!("`{}`", command.name.to_ascii_uppercase()));

@@ -65,10 +65,14 @@ impl BlockingCommand {
         let queue_entry = blocked_clients.add_waiter(self);
         Box::pin(async move {
             let mut ends_with_error = false;
-            let stopped = async { ends_with_error = interruptions.next().await };
-            if let Some(outcome) =
-                run_to_completion(&node, &queue_entry, since_unix_epoch.as_micros() as u64, stopped)
-                    .await
+            let interrupted = async { ends_with_error = interruptions.next().await };
+            if let Some(outcome) = run_to_completion(
+                &node,
+                &queue_entry,
+                since_unix_epoch.as_micros() as u64,
+                interrupted,
+            )
+            .await
             {
                 drop(interruptions);
                 return outcome;
@@ -93,7 +97,7 @@ impl BlockingCommand {
 
     /// Returns the command with the arguments that its attempt has made concrete. For example, `XREAD`'s `$` becomes
     /// the stream's last ID, so that later attempts find the entries that were added since.
-    pub(super) fn resolved(&self, blocked: Blocked) -> Self {
+    pub(super) fn with_resolved_arguments(&self, blocked: Blocked) -> Self {
         let mut resolved = self.clone();
         for (index, id) in blocked.resolved {
             if let Some(argument) = resolved.arguments.get_mut(index) {
@@ -104,16 +108,16 @@ impl BlockingCommand {
     }
 
     /// Builds the task that executes the command once.
-    pub(super) fn attempt(&self) -> (Client, Task<'_>) {
+    pub(super) fn attempt_task(&self) -> (Client, Task<'_>) {
         (self.client(), Task::new(self.context, Step::Command(self.argument_list())))
     }
 
-    /// Keeps the client parked until another attempt may succeed. Returns `false` at the deadline. `since` is as for
+    /// Keeps the client parked until another attempt may succeed. Returns `false` at the deadline. `waiting_since` is as for
     /// `park`.
     pub(super) async fn wait_until_woken(
         &self,
         node: &Node,
-        since: u64,
+        waiting_since: u64,
         deadline: Option<Instant>,
     ) -> bool {
         loop {
@@ -121,7 +125,7 @@ impl BlockingCommand {
             if lease.is_zero() {
                 return false;
             }
-            match self.park(node, since, lease).await.answer {
+            match self.park(node, waiting_since, lease).await.answer {
                 // The lease has run out, so park again.
                 Ok(Answer::Integer(0)) => {}
                 Ok(Answer::Integer(_)) => return true,
@@ -137,10 +141,10 @@ impl BlockingCommand {
     /// Parks the client at a replica for at most `lease`, which the replica caps at a few seconds. The answer is 0
     /// unless the client was woken. A lease of zero cancels an earlier one.
     ///
-    /// `since` is when the command began to wait, in microseconds since the Unix epoch. The replica wakes the client
+    /// `waiting_since` is when the command began to wait, in microseconds since the Unix epoch. The replica wakes the client
     /// that has waited longest first.
-    pub(super) async fn park(&self, node: &Node, since: u64, lease: Duration) -> Outcome {
-        let wait = Step::Wait(Wait { command: self.argument_list(), since, lease });
+    pub(super) async fn park(&self, node: &Node, waiting_since: u64, lease: Duration) -> Outcome {
+        let wait = Step::Wait(Wait { command: self.argument_list(), since: waiting_since, lease });
         node.requests().submit(self.client(), &Task::new(self.context, wait)).await
     }
 
@@ -157,7 +161,7 @@ impl BlockingCommand {
 pub(super) enum ParkOutcome {
     /// The wait queue made an attempt although this client was not woken. It either served the client (`Some`) or found
     /// it disconnected (`None`).
-    Attempt(Option<AttemptResult>),
+    Attempted(Option<AttemptResult>),
     Woken,
     /// A timeout, `CLIENT UNBLOCK`, or a closed connection or node.
     Stopped,
@@ -168,10 +172,10 @@ pub(super) enum ParkOutcome {
 pub(super) async fn run_to_completion(
     node: &Node,
     queue_entry: &WaitQueueEntry,
-    since: u64,
+    waiting_since: u64,
     interrupted: impl Future<Output = ()>,
 ) -> Option<Outcome> {
-    let (began, mut interrupted, mut woke_quickly) = (Instant::now(), pin!(interrupted), false);
+    let (began_at, mut interrupted, mut woke_quickly) = (Instant::now(), pin!(interrupted), false);
     let mut result = queue_entry.next_result().await;
     loop {
         let (command, timeout) = match result? {
@@ -182,27 +186,29 @@ pub(super) async fn run_to_completion(
         // `CLIENT LIST` or `INFO`, and send a command that overtakes that attempt.
         command.handle.set_blocked(true);
         // A timeout of 0 means no deadline.
-        let deadline = began.checked_add(timeout).filter(|_| !timeout.is_zero());
+        let deadline = began_at.checked_add(timeout).filter(|_| !timeout.is_zero());
         let parked = async {
             let (parked_at, woke_quickly_before) = (Instant::now(), woke_quickly);
-            let is_woken = command.wait_until_woken(node, since, deadline).await;
+            let is_woken = command.wait_until_woken(node, waiting_since, deadline).await;
             woke_quickly = parked_at.elapsed() < RETRY_PAUSE;
             if is_woken && woke_quickly && woke_quickly_before {
                 task::sleep(RETRY_PAUSE).await;
             }
             if is_woken && !node.is_closed() { ParkOutcome::Woken } else { ParkOutcome::Stopped }
         };
-        let served = async { ParkOutcome::Attempt(queue_entry.next_result().await) };
+        let attempted = async { ParkOutcome::Attempted(queue_entry.next_result().await) };
         let stopped = async {
             interrupted.as_mut().await;
             ParkOutcome::Stopped
         };
-        result = match future::or(served, future::or(stopped, parked)).await {
-            ParkOutcome::Attempt(result) => {
+        result = match future::or(attempted, future::or(stopped, parked)).await {
+            ParkOutcome::Attempted(result) => {
                 // Cancel the lease. Otherwise the replica would wake this client for the next element, instead of the
                 // next client in the queue.
                 let node = node.clone();
-                task::spawn(async move { command.park(&node, since, Duration::ZERO).await });
+                task::spawn(
+                    async move { command.park(&node, waiting_since, Duration::ZERO).await },
+                );
                 result
             }
             ParkOutcome::Woken => {

@@ -27,7 +27,7 @@ use async_std::channel::Sender;
 
 use super::AttemptResult;
 use super::blocked::BlockingCommand;
-use crate::api::resp::completions::ConnectionKey;
+use crate::api::resp::completions::ConnectionId;
 use crate::protocol::command::direct::blocking::wrong_destination;
 use crate::protocol::wire::outcome::Outcome;
 
@@ -54,11 +54,11 @@ pub(super) enum WaiterClass {
     /// Pops from the tail of a list.
     ListTail,
     /// Pops from a sorted set.
-    Sorted,
+    SortedSet,
     /// Reads a stream for the consumer group with this name.
     Group(StoredKeyName),
     /// `XREAD` consumes nothing, and each reader has its own position.
-    Reader,
+    StreamReader,
     /// `BLMOVE` will push to this key.
     Destination,
 }
@@ -92,17 +92,17 @@ struct Waiter {
 #[derive(Debug, Default)]
 struct WaitQueue {
     /// The key's waiters by class, oldest first.
-    classes: BTreeMap<WaiterClass, BTreeSet<ArrivalNumber>>,
+    waiters_by_class: BTreeMap<WaiterClass, BTreeSet<ArrivalNumber>>,
     /// The due waiters that pop from or read the key.
-    due: BTreeSet<ArrivalNumber>,
+    due_waiters: BTreeSet<ArrivalNumber>,
     /// The number of unanswered writes that may feed the key.
     unanswered_writes: usize,
     /// Whether the key has been fed since the last round began.
     is_fed: bool,
     /// The round in flight that includes this key.
     round: Option<RoundInFlight>,
-    /// Whether the key is in `WaitTable::pending`.
-    is_pending: bool,
+    /// Whether the key is in `WaitTable::scheduled_keys`.
+    is_scheduled: bool,
     /// How often the width has doubled: once for each consecutive round that has served every waiter that it tried.
     width_doublings: u32,
     /// How many consecutive rounds have passed over a due waiter.
@@ -111,7 +111,7 @@ struct WaitQueue {
     /// not written, so commands on the key are held meanwhile.
     tries_waiter_out_of_turn: bool,
     /// The connections whose next command is held, by the `arrival` of `hold_if_needed` and by client id.
-    held: BTreeMap<(ArrivalNumber, u64), ConnectionKey>,
+    held_connections: BTreeMap<(ArrivalNumber, u64), ConnectionId>,
 }
 
 /// What a key's queue remembers of its round in flight.
@@ -145,10 +145,10 @@ pub(super) struct WaitTable {
     waiters: BTreeMap<ArrivalNumber, Waiter>,
     queues: foldhash::HashMap<StoredKeyName, WaitQueue>,
     /// The keys that need a round, in FIFO order.
-    pending: VecDeque<StoredKeyName>,
+    scheduled_keys: VecDeque<StoredKeyName>,
     next_arrival: ArrivalNumber,
     /// Connections that should try their command again.
-    pub(super) resumed: Vec<ConnectionKey>,
+    pub(super) connections_to_resume: Vec<ConnectionId>,
 }
 
 impl AttemptRound {
@@ -183,33 +183,35 @@ impl Waiter {
 impl WaitQueue {
     /// Returns the waiters that pop from or read the key, by class.
     fn source_waiters(&self) -> impl Iterator<Item = (&WaiterClass, &BTreeSet<ArrivalNumber>)> {
-        self.classes.iter().filter(|(class, _)| **class != WaiterClass::Destination)
+        self.waiters_by_class.iter().filter(|(class, _)| **class != WaiterClass::Destination)
     }
 
-    /// Whether a command on this key must wait for the waiters that came before `arrival`. `append` says where the
+    /// Whether a command on this key must wait for the waiters that came before `arrival_cutoff`. `append` says where the
     /// command appends, if that is all it does.
-    fn must_hold_command(&self, arrival: ArrivalNumber, append: Option<Append>) -> bool {
+    fn must_hold_command(&self, arrival_cutoff: ArrivalNumber, append: Option<Append>) -> bool {
         // An append does not change what a waiter gets if that waiter takes from the other end.
         let commutes_with = |class: &WaiterClass| {
             matches!(
                 (append, class),
                 (Some(Append::ListTail), WaiterClass::ListHead)
                     | (Some(Append::ListHead), WaiterClass::ListTail)
-                    | (Some(Append::Stream), WaiterClass::Group(_) | WaiterClass::Reader)
+                    | (Some(Append::Stream), WaiterClass::Group(_) | WaiterClass::StreamReader)
             )
         };
         // Even such an append must wait if other commands are held, or if a due waiter keeps being passed over. A
         // steady stream of appends would otherwise keep the key fed for ever, and starve them.
-        let may_overtake = self.held.is_empty()
+        let may_overtake = self.held_connections.is_empty()
             && !self.tries_waiter_out_of_turn
             && self.rounds_passed_over < PASSED_OVER_MAX
-            && self.classes.keys().all(commutes_with);
+            && self.waiters_by_class.keys().all(commutes_with);
         let is_serving_waiters = self.unanswered_writes > 0
             || self.is_fed
             || self.round.is_some_and(|round| round.was_fed)
             || self.tries_waiter_out_of_turn;
-        let mut oldest_per_class = self.classes.values().filter_map(BTreeSet::first);
-        is_serving_waiters && oldest_per_class.any(|number| *number < arrival) && !may_overtake
+        let mut oldest_per_class = self.waiters_by_class.values().filter_map(BTreeSet::first);
+        is_serving_waiters
+            && oldest_per_class.any(|number| *number < arrival_cutoff)
+            && !may_overtake
     }
 }
 
@@ -234,7 +236,7 @@ impl WaitTable {
         self.next_arrival.0 += 1;
         for (name, class) in &keys {
             let queue = self.queues.entry(name.clone()).or_default();
-            queue.classes.entry(class.clone()).or_default().insert(number);
+            queue.waiters_by_class.entry(class.clone()).or_default().insert(number);
         }
         let waiter = Waiter {
             command,
@@ -264,19 +266,25 @@ impl WaitTable {
         }
     }
 
-    /// Holds a command on this key if waiters with numbers below `arrival` must be served first. `arrival` is what
+    /// Holds a command on this key if waiters with numbers below `arrival_cutoff` must be served first. `arrival_cutoff` is what
     /// `next_arrival` returned when the connection was first held, so later waiters do not delay it. Returns whether
-    /// the command is held, in which case `client` is resumed later.
+    /// the command is held, in which case `connection` is resumed later.
     pub(super) fn hold_if_needed(
         &mut self,
         name: &[u8],
-        arrival: ArrivalNumber,
-        client: ConnectionKey,
+        arrival_cutoff: ArrivalNumber,
+        connection: ConnectionId,
         append: Option<Append>,
     ) -> bool {
-        let queue =
-            self.queues.get_mut(name).filter(|queue| queue.must_hold_command(arrival, append));
-        queue.map(|queue| queue.held.insert((arrival, client.id), client)).is_some()
+        let queue = self
+            .queues
+            .get_mut(name)
+            .filter(|queue| queue.must_hold_command(arrival_cutoff, append));
+        queue
+            .map(|queue| {
+                queue.held_connections.insert((arrival_cutoff, connection.client_id), connection)
+            })
+            .is_some()
     }
 
     /// Records that a write to these keys has been sent, so that later commands on them are held. Returns the keys to
@@ -305,29 +313,29 @@ impl WaitTable {
         let (mut rounds, mut postponed) = (Vec::new(), VecDeque::new());
         // A round may need several keys, one of which is still in another round. It is then postponed, and reserves all
         // its keys. Otherwise later rounds could keep taking one of them, and starve it.
-        let mut reserved = BTreeSet::new();
-        while let Some(name) = self.pending.pop_front() {
+        let mut reserved_keys = BTreeSet::new();
+        while let Some(name) = self.scheduled_keys.pop_front() {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             // Due waiters do not start a round during a write, because the end of the write starts one anyway.
             let needs_round =
-                queue.is_fed || (!queue.due.is_empty() && queue.unanswered_writes == 0);
-            // Drop the key from `pending`. It is scheduled again when its current round or write ends.
+                queue.is_fed || (!queue.due_waiters.is_empty() && queue.unanswered_writes == 0);
+            // Drop the key from `scheduled_keys`. It is scheduled again when its current round or write ends.
             if queue.round.is_some() || !needs_round {
-                queue.is_pending = false;
+                queue.is_scheduled = false;
                 continue;
             }
-            if reserved.contains(&name) {
+            if reserved_keys.contains(&name) {
                 postponed.push_back(name);
                 continue;
             }
             let round = self.plan_round(&name);
-            let is_taken = |name| reserved.contains(name) || self.queues[name].round.is_some();
+            let is_taken = |name| reserved_keys.contains(name) || self.queues[name].round.is_some();
             if round.keys.iter().any(is_taken) {
-                reserved.extend(round.keys);
+                reserved_keys.extend(round.keys);
                 postponed.push_back(name);
                 continue;
             }
-            self.queues.entry(name).and_modify(|queue| queue.is_pending = false);
+            self.queues.entry(name).and_modify(|queue| queue.is_scheduled = false);
             let round = self.begin_round(round);
             if round.attempts.is_empty() {
                 self.end_round(round, Vec::new())
@@ -335,35 +343,37 @@ impl WaitTable {
                 rounds.push(round)
             }
         }
-        self.pending = postponed;
+        self.scheduled_keys = postponed;
         rounds
     }
 
     /// Applies the outcomes of a round's attempts, and resumes the connections held at its keys.
     pub(super) fn end_round(&mut self, round: AttemptRound, outcomes: Vec<Outcome>) {
         round.disconnected.into_iter().for_each(|number| self.remove(number));
-        let mut fed = Vec::new();
+        let mut fed_keys = Vec::new();
         for ((number, (_, was_due)), outcome) in round.attempts.into_iter().zip(outcomes) {
-            fed.extend(self.end_attempt(number, was_due, outcome));
+            fed_keys.extend(self.end_attempt(number, was_due, outcome));
         }
         // If the last waiter within the width was served, the key may have elements for more waiters. It then counts as
         // fed, and gets a wider round.
-        let fully_served = round
+        let served_to_width = round
             .last_within_width
             .into_iter()
             .filter(|(_, number)| !self.waiters.contains_key(number));
-        let keys_with_more: BTreeSet<StoredKeyName> = fully_served.map(|(name, _)| name).collect();
+        let keys_with_more: BTreeSet<StoredKeyName> =
+            served_to_width.map(|(name, _)| name).collect();
         for name in round.keys {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             let may_have_more = keys_with_more.contains(&name);
             (queue.round, queue.tries_waiter_out_of_turn) = (None, false);
             queue.width_doublings =
                 if may_have_more { queue.width_doublings.saturating_add(1) } else { 0 };
-            self.resumed.extend(std::mem::take(&mut queue.held).into_values());
+            self.connections_to_resume
+                .extend(std::mem::take(&mut queue.held_connections).into_values());
             self.schedule_or_remove(&name);
         }
-        fed.extend(keys_with_more);
-        self.mark_fed(fed);
+        fed_keys.extend(keys_with_more);
+        self.mark_fed(fed_keys);
     }
 
     /// Applies the outcome of one attempt. Returns the keys that the attempt may have pushed to.
@@ -390,7 +400,7 @@ impl WaitTable {
             // wake it.
             Some(blocked) if was_due => {
                 let timeout = blocked.timeout;
-                waiter.command = Arc::new(waiter.command.resolved(blocked));
+                waiter.command = Arc::new(waiter.command.with_resolved_arguments(blocked));
                 let _ = waiter
                     .results
                     .try_send(AttemptResult::Blocked(waiter.command.clone(), timeout));
@@ -412,10 +422,10 @@ impl WaitTable {
         Vec::new()
     }
 
-    /// Plans the round for the key `first`: its oldest waiters and its due waiters. A waiter may use several keys, so
+    /// Plans the round for the key `first_key`: its oldest waiters and its due waiters. A waiter may use several keys, so
     /// the round grows transitively to those keys and their waiters.
-    fn plan_round(&self, first: &StoredKeyName) -> AttemptRound {
-        let (mut round, mut worklist) = (AttemptRound::default(), vec![first.clone()]);
+    fn plan_round(&self, first_key: &StoredKeyName) -> AttemptRound {
+        let (mut round, mut worklist) = (AttemptRound::default(), vec![first_key.clone()]);
         while let Some(name) = worklist.pop() {
             if !round.keys.insert(name.clone()) {
                 continue;
@@ -425,8 +435,8 @@ impl WaitTable {
                 let width = match class {
                     // Readers consume nothing, so a write may serve all of them. Without a write, only the due ones are
                     // tried.
-                    WaiterClass::Reader if queue.is_fed => usize::MAX,
-                    WaiterClass::Reader => continue,
+                    WaiterClass::StreamReader if queue.is_fed => usize::MAX,
+                    WaiterClass::StreamReader => continue,
                     _ => WIDTH_MIN.saturating_mul(2_usize.saturating_pow(queue.width_doublings)),
                 };
                 numbers.extend(class_waiters.iter().take(width));
@@ -441,11 +451,11 @@ impl WaitTable {
                 let mut last_within_width_here =
                     round.last_within_width.iter().rev().take_while(|(key, _)| *key == name);
                 let has_due_beyond_width =
-                    last_within_width_here.any(|(_, last)| queue.due.last() > Some(last));
+                    last_within_width_here.any(|(_, last)| queue.due_waiters.last() > Some(last));
                 if has_due_beyond_width {
                     round.out_of_turn_keys.insert(name.clone());
                 }
-                numbers.extend(&queue.due);
+                numbers.extend(&queue.due_waiters);
             }
             for number in numbers {
                 let waiter = &self.waiters[&number];
@@ -467,15 +477,18 @@ impl WaitTable {
             }
             (waiter.is_due, waiter.is_new, waiter.is_in_flight) = (false, false, true);
             for name in waiter.source_keys() {
-                self.queues.get_mut(name).map(|queue| queue.due.remove(number));
+                self.queues.get_mut(name).map(|queue| queue.due_waiters.remove(number));
             }
         }
         for name in &round.keys {
             let Some(queue) = self.queues.get_mut(name) else { continue };
             queue.round = Some(RoundInFlight { was_fed: std::mem::take(&mut queue.is_fed) });
             queue.tries_waiter_out_of_turn = round.out_of_turn_keys.contains(name);
-            queue.rounds_passed_over =
-                if queue.due.is_empty() { 0 } else { queue.rounds_passed_over.saturating_add(1) };
+            queue.rounds_passed_over = if queue.due_waiters.is_empty() {
+                0
+            } else {
+                queue.rounds_passed_over.saturating_add(1)
+            };
         }
         round
     }
@@ -486,7 +499,7 @@ impl WaitTable {
         waiter.is_due = true;
         let names: Vec<StoredKeyName> = waiter.source_keys().cloned().collect();
         for name in &names {
-            self.queues.get_mut(name).map(|queue| queue.due.insert(number));
+            self.queues.get_mut(name).map(|queue| queue.due_waiters.insert(number));
             self.schedule_or_remove(name);
         }
         names
@@ -521,13 +534,13 @@ impl WaitTable {
         let Some(waiter) = self.waiters.remove(&number) else { return };
         for (name, class) in &waiter.keys {
             let Some(queue) = self.queues.get_mut(name) else { continue };
-            queue.due.remove(&number);
+            queue.due_waiters.remove(&number);
             let has_emptied_class = queue
-                .classes
+                .waiters_by_class
                 .get_mut(class)
                 .is_some_and(|waiters| waiters.remove(&number) && waiters.is_empty());
             if has_emptied_class {
-                queue.classes.remove(class);
+                queue.waiters_by_class.remove(class);
             }
             self.schedule_or_remove(name);
         }
@@ -537,15 +550,16 @@ impl WaitTable {
     /// deletes its queue unless a write or round still refers to it.
     fn schedule_or_remove(&mut self, name: &StoredKeyName) {
         let Some(queue) = self.queues.get_mut(name) else { return };
-        if queue.classes.is_empty() {
-            self.resumed.extend(std::mem::take(&mut queue.held).into_values());
+        if queue.waiters_by_class.is_empty() {
+            self.connections_to_resume
+                .extend(std::mem::take(&mut queue.held_connections).into_values());
             if queue.unanswered_writes == 0 && queue.round.is_none() {
                 self.queues.remove(name);
             }
-        } else if (queue.is_fed || !queue.due.is_empty())
-            && !std::mem::replace(&mut queue.is_pending, true)
+        } else if (queue.is_fed || !queue.due_waiters.is_empty())
+            && !std::mem::replace(&mut queue.is_scheduled, true)
         {
-            self.pending.push_back(name.clone());
+            self.scheduled_keys.push_back(name.clone());
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use super::Figure;
 use super::axis::Axis;
-use super::chart::{Chart, HALF, Mark, Pen, THIRD, WIDE};
+use super::chart::{Chart, FULL_WIDTH, HALF_WIDTH, Mark, Pen, THIRD_WIDTH};
 use super::graph::Drawing;
 use crate::lab::questions::view::{Curve, Plot, View};
 use crate::lab::results::plots::outages;
@@ -64,17 +64,22 @@ const LOG_SCALE_MARGIN: f64 = 0.2;
 pub(super) struct Column {
     pub(super) metric: Metric,
     /// The lower end of the log scale, or `None` for a linear scale.
-    start: Option<f64>,
-    end: f64,
+    log_scale_start: Option<f64>,
+    scale_end: f64,
 }
 
 impl Answer {
-    /// Builds the answer for one view. `tag` prefixes the title if the page shows two comparisons, `text` is the answer
-    /// in prose, and `pen` gives each row's pen.
-    pub(super) fn new(tag: &str, view: &View<'_>, text: &str, pen: impl Fn(&Row) -> Pen) -> Self {
+    /// Builds the answer for one view. `title_prefix` prefixes the title if the page shows two comparisons, `text` is the answer
+    /// in prose, and `pen_of` gives each row's pen.
+    pub(super) fn new(
+        title_prefix: &str,
+        view: &View<'_>,
+        text: &str,
+        pen_of: impl Fn(&Row) -> Pen,
+    ) -> Self {
         let columns: Vec<_> =
             view.metrics().into_iter().map(|it| Column::new(it, &view.rows)).collect();
-        let curves = view.topic.axis().into_iter().flat_map(|axis| view.curves(axis));
+        let curves = view.topic.axis().into_iter().flat_map(|parameter| view.curves(parameter));
         let (labels, curves): (Vec<_>, Vec<_>) = curves.unzip();
         let mut legend = Vec::from_iter(labels.into_iter().zip((0..).map(Pen)));
         let figures = match view.topic.plot {
@@ -82,27 +87,32 @@ impl Answer {
             Plot::BarsWithLatencyTimeline => {
                 // The legend names the rows in which a node fails. A run on a running cluster has no scheduled fault,
                 // because the user causes the failure by hand, so such rows are included too.
-                let with_faults = view.rows.iter().filter(|row| {
+                let rows_with_faults = view.rows.iter().filter(|row| {
                     row.totals.conditions.faults.is_some() || row.runs[0].is_attached()
                 });
-                legend.extend(with_faults.map(|row| (view.row_label(row), pen(row))));
-                vec![latency_timeline(&view.rows, &pen)]
+                legend.extend(rows_with_faults.map(|row| (view.row_label(row), pen_of(row))));
+                vec![latency_timeline(&view.rows, &pen_of)]
             }
-            Plot::Curves(axis, metrics) => sweep_figures(axis, &curves, metrics),
-            Plot::VersusCalculated(metric, bounds) => {
-                vec![measured_and_calculated_figure(&curves, metric, bounds, &mut legend)]
+            Plot::Curves(parameter, metrics) => sweep_figures(parameter, &curves, metrics),
+            Plot::VersusCalculated(metric, calculated_metrics) => {
+                vec![measured_and_calculated_figure(
+                    &curves,
+                    metric,
+                    calculated_metrics,
+                    &mut legend,
+                )]
             }
         };
         let measures_user_program =
             view.rows.iter().any(|it| it.totals.conditions.program.is_some());
         let bar_row = |row: &&Row| BarRow {
             label: view.row_label(row),
-            pen: pen(row),
+            pen: pen_of(row),
             graph: Drawing::of(row).filter(|_| !measures_user_program),
             bars: columns.iter().map(|column| column.bar(row)).collect(),
         };
         let bars = view.rows.iter().filter(|_| curves.is_empty()).map(bar_row).collect();
-        let title = format!("{tag}{}", view.title());
+        let title = format!("{title_prefix}{}", view.title());
         // A no-break space keeps each percent sign on the line of its number.
         let text = text.replace(" %", "\u{a0}%");
         let has_set_up = !text.is_empty()
@@ -125,24 +135,27 @@ impl Answer {
 impl Column {
     fn new(metric: Metric, rows: &[&Row]) -> Self {
         let spreads = || rows.iter().map(|row| (metric.spread_of)(row));
-        let end = spreads().filter_map(|it| it.max.or(it.median)).fold(f64::MIN_POSITIVE, f64::max);
+        let scale_end =
+            spreads().filter_map(|it| it.max.or(it.median)).fold(f64::MIN_POSITIVE, f64::max);
         let smallest =
-            spreads().filter_map(|it| it.median).filter(|it| *it > 0.0).fold(end, f64::min);
-        let is_log = metric.unit != "%" && end / smallest > LINEAR_RATIO_MAX;
-        let start = is_log.then(|| smallest / (end / smallest).powf(LOG_SCALE_MARGIN));
-        Self { metric, start, end }
+            spreads().filter_map(|it| it.median).filter(|it| *it > 0.0).fold(scale_end, f64::min);
+        let is_log = metric.unit != "%" && scale_end / smallest > LINEAR_RATIO_MAX;
+        let log_scale_start =
+            is_log.then(|| smallest / (scale_end / smallest).powf(LOG_SCALE_MARGIN));
+        Self { metric, log_scale_start, scale_end }
     }
 
     /// Returns the suffix of the column's title that marks a log scale.
     pub(super) fn scale(&self) -> &'static str {
-        if self.start.is_some() { " (log scale)" } else { "" }
+        if self.log_scale_start.is_some() { " (log scale)" } else { "" }
     }
 
     fn bar(&self, row: &Row) -> Bar {
         let length = |value: Option<f64>| {
             let value = value.unwrap_or(0.0);
-            let fraction =
-                self.start.map_or(value / self.end, |start| (value / start).log(self.end / start));
+            let fraction = self.log_scale_start.map_or(value / self.scale_end, |start| {
+                (value / start).log(self.scale_end / start)
+            });
             // A percentage with one decimal place.
             (1e3 * fraction).clamp(0.0, 1e3).round() / 10.0
         };
@@ -156,35 +169,37 @@ impl Column {
     }
 }
 
-/// Returns a figure for each measured metric, such as time or cost, against the swept parameter `axis`.
+/// Returns a figure for each measured metric, such as time or cost, against the swept parameter `parameter`.
 ///
 /// Dashed lines show the theoretical values. If the metric is the time to all nodes and has no theoretical value, they
 /// show its p99. Crosses mark rows in which some operations did not complete.
-fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
+fn sweep_figures(parameter: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
     let values: Vec<_> = curves.iter().flatten().map(|(value, _)| *value).collect();
     let highest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
-    let x = match axis {
-        Swept::Loss | Swept::Down => Axis::linear(axis.titles().chart_axis, highest(&values)),
-        _ => Axis::log(axis.titles().chart_axis, &values),
+    let x = match parameter {
+        Swept::Loss | Swept::Down => Axis::linear(parameter.titles().chart_axis, highest(&values)),
+        _ => Axis::log(parameter.titles().chart_axis, &values),
     };
-    let x = x.ticked_at(values);
+    let x = x.with_ticks_at(values);
     let rows = || curves.iter().flatten().map(|(_, row)| *row);
-    let size = if metrics.len() == 3 { THIRD } else { HALF };
+    let size = if metrics.len() == 3 { THIRD_WIDTH } else { HALF_WIDTH };
     let figure = |metric: Metric, y_title: &'static str, is_log: bool| {
         let (mut chart, mut caption) =
             (median_curves(curves, metric), "Vertical lines span the runs.".to_owned());
         let has_theory = rows().any(|row| (metric.theory)(row).is_some());
         let shows_p99 = metric.title == criteria::TIME_TO_ALL.title && !has_theory;
         for (curve, pen) in curves.iter().zip((0..).map(Pen)) {
-            let dashed = |row: &Row| {
+            let dashed_value = |row: &Row| {
                 if shows_p99 {
                     (criteria::TIME_TO_ALL_P99.spread_of)(row).median
                 } else {
                     (metric.theory)(row)
                 }
             };
-            chart
-                .add(Mark::Dashed(if shows_p99 { pen } else { Pen::BLACK }), points(curve, dashed));
+            chart.add(
+                Mark::Dashed(if shows_p99 { pen } else { Pen::BLACK }),
+                points(curve, dashed_value),
+            );
             chart.add(
                 Mark::Crosses,
                 points(curve, |row| {
@@ -192,12 +207,12 @@ fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<F
                 }),
             );
         }
-        let parts = [
+        let caption_parts = [
             (has_theory, " Dashed: theory."),
             (shows_p99, " Dashed: p99."),
             (rows().any(|row| !row.totals.complete), " × or no point: incomplete."),
         ];
-        caption.extend(parts.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
+        caption.extend(caption_parts.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
         let (_, y_values) = chart.values();
         let y = if is_log {
             Axis::log(y_title, &y_values)
@@ -207,7 +222,7 @@ fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<F
         Figure { title: metric.title, caption, svg: chart.svg(size, x.clone(), y) }
     };
     let measured = metrics.iter().filter(|it| rows().any(|row| it.value(row).is_some()));
-    let plots_costs_on_log_scale = matches!(axis, Swept::Nodes | Swept::MissedWrites);
+    let plots_costs_on_log_scale = matches!(parameter, Swept::Nodes | Swept::MissedWrites);
     let figures = measured.map(|&metric| {
         let (y_title, is_log) = match metric.unit {
             "ms" => ("ms (log scale)", true),
@@ -223,19 +238,19 @@ fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<F
     figures.collect()
 }
 
-/// Plots a time against the number of peers, with the calculated `bounds` as dashed lines. Adds an entry for each bound
+/// Plots a time against the number of peers, with the calculated `calculated_metrics` as dashed lines. Adds an entry for each bound
 /// to `legend`.
 fn measured_and_calculated_figure(
     curves: &[Curve<'_>],
     metric: Metric,
-    bounds: &[Metric],
+    calculated_metrics: &[Metric],
     legend: &mut Vec<(String, Pen)>,
 ) -> Figure {
     let mut chart = median_curves(curves, metric);
-    for bound in bounds {
-        let lines = curves.iter().map(|it| points(it, |row| (bound.spread_of)(row).median));
+    for calculated in calculated_metrics {
+        let lines = curves.iter().map(|it| points(it, |row| (calculated.spread_of)(row).median));
         let (lines, pen) = (Vec::from_iter(lines.filter(|it| !it.is_empty())), Pen(legend.len()));
-        legend.extend(lines.first().map(|_| (bound.title.to_owned(), pen)));
+        legend.extend(lines.first().map(|_| (calculated.title.to_owned(), pen)));
         for line in lines {
             chart.add(Mark::Markers(pen), line.last().copied().into_iter().collect());
             chart.add(Mark::Dashed(pen), line);
@@ -244,15 +259,15 @@ fn measured_and_calculated_figure(
     let (peers, times) = chart.values();
     let x = Axis::linear("Peers, with the writer", peers.iter().copied().fold(0.0, f64::max));
     let svg = chart.svg(
-        HALF,
-        x.ticked_at(peers),
+        HALF_WIDTH,
+        x.with_ticks_at(peers),
         Axis::linear("ms", times.into_iter().fold(0.0, f64::max)),
     );
     Figure { title: metric.title, caption: "Dashed: calculated.".to_owned(), svg }
 }
 
 /// Plots the write latency over the course of each row's first run, and shades the periods in which a node is down.
-fn latency_timeline(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
+fn latency_timeline(rows: &[&Row], pen_of: impl Fn(&Row) -> Pen) -> Figure {
     // A run is divided into time slots. Returns each slot's time and its longest write latency, or `None` if a write
     // got no acknowledgement.
     let longest_waits = |row: &&Row| {
@@ -271,14 +286,14 @@ fn latency_timeline(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
     for row in rows {
         let longest_waits = longest_waits(row);
         let acknowledged = longest_waits.iter().filter_map(|(time, wait)| Some((*time, (*wait)?)));
-        chart.add(Mark::Markers(pen(row)), acknowledged.collect());
+        chart.add(Mark::Markers(pen_of(row)), acknowledged.collect());
         let unacknowledged = longest_waits.iter().filter(|(_, wait)| wait.is_none());
         chart.add(Mark::Crosses, unacknowledged.map(|(time, _)| (*time, y.span.end)).collect());
     }
     let grey = if shaded.is_empty() { "" } else { " Grey: a node is down." };
     let caption =
         format!("The longest in each time slot of the first run.{grey} ×: not acknowledged.");
-    Figure { title: "Writer's wait", caption, svg: chart.svg(WIDE, x, y) }
+    Figure { title: "Writer's wait", caption, svg: chart.svg(FULL_WIDTH, x, y) }
 }
 
 /// Plots each curve's medians of a metric, with their ranges over the runs.

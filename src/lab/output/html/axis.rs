@@ -7,8 +7,8 @@ use std::ops::Range;
 use plotters::coord::ranged1d::{KeyPointHint, NoDefaultFormatting, Ranged, ValueFormatter};
 
 /// The bounds to which every scale is clamped, since values from a file can be arbitrary.
-const SMALLEST: f64 = 1e-4;
-const LARGEST: f64 = 1e12;
+const VALUE_MIN: f64 = 1e-4;
+const VALUE_MAX: f64 = 1e12;
 
 /// The longest lane label, in characters.
 const NAME_CHARS_MAX: usize = 11;
@@ -32,7 +32,7 @@ pub(super) struct Axis {
 impl Axis {
     /// Creates a linear axis from 0 to a little above `max`.
     pub(super) fn linear(title: &'static str, max: f64) -> Self {
-        let max = max.clamp(10.0 * SMALLEST, LARGEST);
+        let max = max.clamp(10.0 * VALUE_MIN, VALUE_MAX);
         // The step is the smallest of 1, 2, 5 or 10 times a power of ten that reaches `max` in five steps.
         let decade = 10f64.powf((max / 5.0).log10().floor());
         let step = [1.0, 2.0, 5.0].into_iter().find(|step| step * decade * 5.0 >= max);
@@ -46,7 +46,7 @@ impl Axis {
     /// Creates a log axis that covers `values`. If one of them is zero, the axis starts with an extra tick for it.
     pub(super) fn log(title: &'static str, values: &[f64]) -> Self {
         let positive =
-            || values.iter().filter(|it| **it > 0.0).map(|it| it.clamp(SMALLEST, LARGEST));
+            || values.iter().filter(|it| **it > 0.0).map(|it| it.clamp(VALUE_MIN, VALUE_MAX));
         let low = positive().reduce(f64::min).unwrap_or(1.0) / LOG_MARGIN;
         let high = positive().reduce(f64::max).unwrap_or(1.0) * LOG_MARGIN;
         // The wider the range, the fewer ticks each decade gets.
@@ -55,7 +55,7 @@ impl Axis {
             200.0..5_000.0 => &[1.0, 3.0],
             _ => &[1.0],
         };
-        // These powers span `SMALLEST` to `LARGEST`.
+        // These powers span `VALUE_MIN` to `VALUE_MAX`.
         let ticks =
             (-4..=12).flat_map(|power| multipliers.iter().map(move |it| it * 10f64.powi(power)));
         let mut ticks: Vec<_> =
@@ -70,7 +70,7 @@ impl Axis {
     }
 
     /// Puts the ticks at `values`, skipping those whose labels would overlap.
-    pub(super) fn ticked_at(mut self, mut values: Vec<f64>) -> Self {
+    pub(super) fn with_ticks_at(mut self, mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         let percent = |value: &f64| self.map(value, (0, 100));
         values.dedup_by(|next, kept| percent(next) < percent(kept) + TICK_DISTANCE_PERCENT_MIN);

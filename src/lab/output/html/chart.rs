@@ -11,9 +11,9 @@ use plotters::prelude::*;
 use super::axis::Axis;
 
 /// The chart sizes for one, two and three charts per row. Text appears equally large in all of them.
-pub(super) const WIDE: (u32, u32) = (1_400, 500);
-pub(super) const HALF: (u32, u32) = (1_260, 800);
-pub(super) const THIRD: (u32, u32) = (840, 680);
+pub(super) const FULL_WIDTH: (u32, u32) = (1_400, 500);
+pub(super) const HALF_WIDTH: (u32, u32) = (1_260, 800);
+pub(super) const THIRD_WIDTH: (u32, u32) = (840, 680);
 
 const FONT_SIZE: u32 = 36;
 
@@ -49,7 +49,7 @@ pub(super) enum Mark {
     Dashed(Pen),
     Markers(Pen),
     /// Hollow markers.
-    Outlines(Pen),
+    HollowMarkers(Pen),
     /// A filled polygon.
     Area(Pen),
     /// A grey background polygon.
@@ -158,7 +158,7 @@ impl Chart {
                         root.draw(&Polygon::new(corners, pen.colour().filled()))?;
                     }
                 }
-                Mark::Outlines(pen) => {
+                Mark::HollowMarkers(pen) => {
                     for (x, y) in pixels {
                         let closed = pen.shape().iter().chain(pen.shape().first());
                         let corners = Vec::from_iter(closed.map(|(dx, dy)| (x + dx, y + dy)));

@@ -2,11 +2,11 @@
 //! against cluster size and traffic.
 //!
 //! A `Series` is the runs of one configuration (its `row`), with a label and a `Pen` (colour and marker). A write is
-//! *issued* when its client sends it. `HALF` is the size of a chart that fills half of the page's width. Each figure's
+//! *issued* when its client sends it. `HALF_WIDTH` is the size of a chart that fills half of the page's width. Each figure's
 //! function returns `None` if there is nothing to plot.
 
 use super::axis::Axis;
-use super::chart::{Chart, HALF, Mark, Pen};
+use super::chart::{Chart, HALF_WIDTH, Mark, Pen};
 use super::{Figure, Series};
 use crate::lab::results::result::Percentiles;
 use crate::lab::summary::distributions;
@@ -24,7 +24,7 @@ pub(super) fn ack_latency(all_series: &[&Series<'_>]) -> Option<Figure> {
     Some(Figure {
         title: "How long the writer waits",
         caption: "Further left is faster. A curve that ends below 100 % has writes that were never acknowledged.".into(),
-        svg: share_over_time(&chart, SINCE_ISSUE_TITLE, "Writes acknowledged (%)")?,
+        svg: percent_over_time_svg(&chart, SINCE_ISSUE_TITLE, "Writes acknowledged (%)")?,
     })
 }
 
@@ -37,7 +37,7 @@ pub(super) fn convergence_time(all_series: &[&Series<'_>]) -> Option<Figure> {
     Some(Figure {
         title: "How long until every node has the write",
         caption: "Refused and unfinished writes keep a curve below 100 %.".into(),
-        svg: share_over_time(&chart, SINCE_ISSUE_TITLE, "Writes on every node (%)")?,
+        svg: percent_over_time_svg(&chart, SINCE_ISSUE_TITLE, "Writes on every node (%)")?,
     })
 }
 
@@ -48,13 +48,13 @@ pub(super) fn peers_reached(all_series: &[&Series<'_>]) -> Option<Figure> {
     for series in all_series {
         let curve = distributions::reached(series.row);
         let run = &series.row.runs[0].result;
-        let new_model = series.row.runs[0].epidemic_model().filter(|model| {
+        let undrawn_model = series.row.runs[0].epidemic_model().filter(|model| {
             model.nodes > 1
                 && !curve.is_empty()
                 && !drawn_models.contains(&(*model, run.interval_ms))
         });
         add_curve(&mut chart, series.pen, curve);
-        if let Some(model) = new_model {
+        if let Some(model) = undrawn_model {
             drawn_models.push((model, run.interval_ms));
             let percentiles = model.arrival_percentiles(run.seed);
             let points = percentiles
@@ -72,7 +72,7 @@ pub(super) fn peers_reached(all_series: &[&Series<'_>]) -> Option<Figure> {
     Some(Figure {
         title: "How a write spreads",
         caption: format!("Mean over acknowledged writes. {theory}"),
-        svg: share_over_time(&chart, SINCE_ISSUE_TITLE, "Other peers reached (%)")?,
+        svg: percent_over_time_svg(&chart, SINCE_ISSUE_TITLE, "Other peers reached (%)")?,
     })
 }
 
@@ -86,7 +86,7 @@ pub(super) fn stale_reads(all_series: &[&Series<'_>]) -> Option<Figure> {
         title: "How likely a read is stale",
         caption: "The share of reads at another peer that miss the write, by when the read starts."
             .into(),
-        svg: share_over_time(
+        svg: percent_over_time_svg(
             &chart,
             "Time since acknowledgement (ms, log scale)",
             "Stale reads (%)",
@@ -97,27 +97,27 @@ pub(super) fn stale_reads(all_series: &[&Series<'_>]) -> Option<Figure> {
 /// Convergence against cluster size, if there are several sizes.
 pub(super) fn convergence_by_size(all_series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
-    for (_, mut sizes) in split_by(all_series, |series| series.label.clone()) {
-        sizes.sort_by_key(|series| series.row.summary.nodes);
+    for (_, mut series_by_size) in split_by(all_series, |series| series.label.clone()) {
+        series_by_size.sort_by_key(|series| series.row.summary.nodes);
         let points = |pick: fn(Percentiles) -> Option<f64>| -> Vec<_> {
-            sizes
+            series_by_size
                 .iter()
                 .filter_map(|Series { row, .. }| {
                     Some((row.summary.nodes as f64, pick(row.totals.issue_to_all_ms)?))
                 })
                 .collect()
         };
-        chart.add(Mark::Dashed(sizes[0].pen), points(|it| it.p99.median));
-        chart.add(Mark::Line(sizes[0].pen), points(|it| it.p50.median));
-        chart.add(Mark::Markers(sizes[0].pen), points(|it| it.p50.median));
+        chart.add(Mark::Dashed(series_by_size[0].pen), points(|it| it.p99.median));
+        chart.add(Mark::Line(series_by_size[0].pen), points(|it| it.p50.median));
+        chart.add(Mark::Markers(series_by_size[0].pen), points(|it| it.p50.median));
     }
     let (sizes, times) = chart.values();
-    let has_sizes = sizes.iter().any(|size| *size != sizes[0]);
-    let x = Axis::log("Cluster size (nodes, log scale)", &sizes).ticked_at(sizes);
-    has_sizes.then(|| Figure {
+    let has_several_sizes = sizes.iter().any(|size| *size != sizes[0]);
+    let x = Axis::log("Cluster size (nodes, log scale)", &sizes).with_ticks_at(sizes);
+    has_several_sizes.then(|| Figure {
         title: "Convergence against cluster size",
         caption: "Solid: median. Dashed: 99th percentile.".into(),
-        svg: chart.svg(HALF, x, Axis::log(TO_ALL_TITLE, &times)),
+        svg: chart.svg(HALF_WIDTH, x, Axis::log(TO_ALL_TITLE, &times)),
     })
 }
 
@@ -127,8 +127,8 @@ pub(super) fn convergence_by_traffic(all_series: &[&Series<'_>]) -> Option<Figur
     for series in all_series.iter().filter(|series| series.row.totals.complete) {
         let (bytes, time) =
             (series.row.bytes_per_write().median, series.row.totals.issue_to_all_ms);
-        let (median, tail) = (bytes.zip(time.p50.median), bytes.zip(time.p99.median));
-        chart.add(Mark::Line(series.pen), median.into_iter().chain(tail).collect());
+        let (median, p99) = (bytes.zip(time.p50.median), bytes.zip(time.p99.median));
+        chart.add(Mark::Line(series.pen), median.into_iter().chain(p99).collect());
         chart.add(Mark::Markers(series.pen), median.into_iter().collect());
     }
     let (bytes, times) = chart.values();
@@ -140,14 +140,19 @@ pub(super) fn convergence_by_traffic(all_series: &[&Series<'_>]) -> Option<Figur
         title: "Convergence against traffic",
         caption: "Complete rows; lower left is better. Each line runs from the median up to p99."
             .into(),
-        svg: chart.svg(HALF, x, Axis::log(TO_ALL_TITLE, &times)),
+        svg: chart.svg(HALF_WIDTH, x, Axis::log(TO_ALL_TITLE, &times)),
     })
 }
 
-/// Renders percentages over a logarithmic time axis as SVG. `x` and `y` are the axes' titles.
-fn share_over_time(chart: &Chart, x: &'static str, y: &'static str) -> Option<String> {
-    (!chart.is_empty())
-        .then(|| chart.svg(HALF, Axis::log(x, &chart.values().0), Axis::linear(y, 100.0)))
+/// Renders percentages over a logarithmic time axis as SVG. `x_title` and `y_title` are the axes' titles.
+fn percent_over_time_svg(
+    chart: &Chart,
+    x_title: &'static str,
+    y_title: &'static str,
+) -> Option<String> {
+    (!chart.is_empty()).then(|| {
+        chart.svg(HALF_WIDTH, Axis::log(x_title, &chart.values().0), Axis::linear(y_title, 100.0))
+    })
 }
 
 /// Adds a line with a few markers, staggered so that equal curves both stay visible.

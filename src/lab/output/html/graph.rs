@@ -62,7 +62,7 @@ fn position(topology: Topology, node: usize, count: usize) -> (f64, f64) {
         }
         Topology::Tree | Topology::Tree3 | Topology::Tree4 => {
             // Nodes are numbered level by level, from the root.
-            let branches = topology.branches().unwrap_or(2);
+            let branches = topology.child_count().unwrap_or(2);
             let depth = |node: usize| (node * (branches - 1) + 1).ilog(branches);
             let level_width = branches.pow(depth(node));
             let first_of_level = (level_width - 1) / (branches - 1);

@@ -13,7 +13,7 @@ use crate::lab::results::network::Network;
 use crate::lab::summary::lecture::Lecture;
 use crate::lab::summary::peak::{Report, Row};
 use crate::lab::summary::row::all_caveats;
-use crate::lab::summary::saved::{Comparison, Saved};
+use crate::lab::summary::saved::{Comparison, SavedReport};
 use crate::lab::summary::warnings::FEW_WRITES;
 use crate::lab::summary::{method, row};
 use crate::text::counted;
@@ -42,10 +42,10 @@ struct Section {
 }
 
 /// Renders the page of `compare lecture`, from the report of each finished question.
-pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved]) -> String {
+pub(crate) fn lecture(lecture: &Lecture, reports: &[SavedReport]) -> String {
     let sections = reports.iter().filter_map(|report| match report {
-        Saved::Load(comparison) => Section::of_fixed_rate(comparison),
-        Saved::Peak(report) => Some(Section::of_peak(report)),
+        SavedReport::FixedRate(comparison) => Section::of_fixed_rate(comparison),
+        SavedReport::Peak(report) => Some(Section::of_peak(report)),
     });
     let page = Page {
         title: "Replication, measured",

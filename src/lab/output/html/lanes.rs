@@ -2,7 +2,7 @@
 //! diagrams that show how single writes spread. Lane `n` lies at y = `-n`.
 
 use super::axis::Axis;
-use super::chart::{Chart, Mark, Pen, THIRD};
+use super::chart::{Chart, Mark, Pen, THIRD_WIDTH};
 use super::{Figure, Series};
 use crate::lab::format::short;
 use crate::lab::results::plots::{Propagation, Timeline};
@@ -52,7 +52,7 @@ fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
     Figure {
         title: "Lag",
         caption: format!("Peak: {} ms.", short(peak)),
-        svg: chart.svg(THIRD, Axis::linear("Time in the run (s)", timeline.seconds), y),
+        svg: chart.svg(THIRD_WIDTH, Axis::linear("Time in the run (s)", timeline.seconds), y),
     }
 }
 
@@ -88,5 +88,5 @@ fn space_time(title: &'static str, write: &Propagation, pen: Pen) -> Figure {
         Mark::Dashed(Pen::BLACK),
         vec![(write.ack_ms, y.span.start), (write.ack_ms, y.span.end)],
     );
-    Figure { title, caption, svg: chart.svg(THIRD, x, y) }
+    Figure { title, caption, svg: chart.svg(THIRD_WIDTH, x, y) }
 }

@@ -5,16 +5,16 @@
 //! its `Footprint` (its costs and fault tolerance).
 
 use super::axis::{Axis, tick};
-use super::chart::{Chart, HALF, Mark, Pen};
+use super::chart::{Chart, HALF_WIDTH, Mark, Pen};
 use super::{Figure, Series};
 use crate::lab::results::availability::Availability;
 use crate::lab::summary::panel::Panel;
 use crate::lab::summary::row::{Row, split_by};
 
 /// The diagrams and tables of one network profile and cluster size.
-pub(super) struct Setting<'a> {
+pub(super) struct LayoutComparison<'a> {
     pub(super) title: String,
-    pub(super) maps: Vec<Map>,
+    pub(super) maps: Vec<PlacementMap>,
     pub(super) modes: Vec<ModePanel<'a>>,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct ModePanel<'a> {
 }
 
 /// A placement diagram: a grid with a row per node and a column per shard.
-pub(super) struct Map {
+pub(super) struct PlacementMap {
     pub(super) name: String,
     pub(super) pen: Pen,
     pub(super) shards: usize,
@@ -37,40 +37,44 @@ pub(super) struct Map {
     pub(super) replicas: Vec<(u16, usize)>,
 }
 
-/// Groups the rows that compare layouts by network profile and cluster size. `tag` prefixes the titles if the page
+/// Groups the rows that compare layouts by network profile and cluster size. `title_prefix` prefixes the titles if the page
 /// shows two comparisons, and `series` supplies each row's pen (colour and marker).
-pub(super) fn settings<'a>(tag: &str, rows: &'a [Row], series: &[Series<'_>]) -> Vec<Setting<'a>> {
-    let pen = |row: &Row| {
+pub(super) fn by_profile_and_size<'a>(
+    title_prefix: &str,
+    rows: &'a [Row],
+    series: &[Series<'_>],
+) -> Vec<LayoutComparison<'a>> {
+    let pen_of = |row: &Row| {
         series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)
     };
     let mode_panel = |panel: Panel<'a>| {
         let keys: Vec<_> = panel
             .columns
             .iter()
-            .map(|(row, footprint)| (footprint.shape.to_string(), pen(row)))
+            .map(|(row, footprint)| (footprint.shape.to_string(), pen_of(row)))
             .collect();
         let figure = availability_figure(&panel, &keys);
         let (first_row, _) = panel.columns[0];
         ModePanel { name: first_row.label_without_layout(None), panel, keys, figure }
     };
-    let to_setting = |(name, panels): (String, Vec<Panel<'a>>)| Setting {
-        title: format!("{tag}{name}"),
+    let to_comparison = |(name, panels): (String, Vec<Panel<'a>>)| LayoutComparison {
+        title: format!("{title_prefix}{name}"),
         maps: panels[0]
             .columns
             .iter()
-            .filter_map(|(row, _)| placement_map(row, pen(row)))
+            .filter_map(|(row, _)| placement_map(row, pen_of(row)))
             .collect(),
         modes: panels.into_iter().map(&mode_panel).collect(),
     };
-    split_by(Panel::all(rows), Panel::profile_and_size).into_iter().map(to_setting).collect()
+    split_by(Panel::all(rows), Panel::profile_and_size).into_iter().map(to_comparison).collect()
 }
 
 /// Returns the placement of the row's first run.
-fn placement_map(row: &Row, pen: Pen) -> Option<Map> {
+fn placement_map(row: &Row, pen: Pen) -> Option<PlacementMap> {
     let footprint = row.runs[0].detail.layout.as_ref()?;
     let replicas = footprint.placement.iter();
     let replicas = replicas.flat_map(|it| it.replicas.iter().map(|node| (it.shard, *node)));
-    Some(Map {
+    Some(PlacementMap {
         name: footprint.shape.to_string(),
         pen,
         shards: footprint.shape.shards,
@@ -110,6 +114,6 @@ fn availability_figure(panel: &Panel<'_>, legend: &[(String, Pen)]) -> Option<Fi
         caption: format!(
             "{rule} Solid: mean over all sets of failed nodes. Dashed: the worst set."
         ),
-        svg: chart.svg(HALF, x, Axis::linear("Keys available (%)", 100.0)),
+        svg: chart.svg(HALF_WIDTH, x, Axis::linear("Keys available (%)", 100.0)),
     })
 }

@@ -59,11 +59,12 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
         }
     }
     let profiles = split_by(&series, |one| printable(&one.row.summary.profile));
-    let layouts =
-        sources.iter().flat_map(|it| layouts::settings(it.tag, &it.comparison.rows, &series));
+    let layouts = sources
+        .iter()
+        .flat_map(|it| layouts::by_profile_and_size(it.tag, &it.comparison.rows, &series));
     let mut definitions = definitions(comparisons.iter().flat_map(|it| &it.rows));
     definitions.retain(|(term, _)| !WIDE_TABLE_TERMS.contains(term));
-    let pen = |row: &Row| {
+    let pen_of = |row: &Row| {
         series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)
     };
     let answers = sources.iter().flat_map(|source| {
@@ -73,7 +74,7 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
         // because `take` leaves it empty.
         views
             .into_iter()
-            .map(move |view| Answer::new(source.tag, &view, &std::mem::take(&mut text), pen))
+            .map(move |view| Answer::new(source.tag, &view, &std::mem::take(&mut text), pen_of))
     });
     let page = Page {
         answers: answers.collect(),
@@ -105,7 +106,7 @@ struct Page<'a> {
     /// The charts that answer questions. They are collapsed, except for the first if the page shows one comparison.
     answers: Vec<Answer>,
     /// The comparison of replicated and partitioned layouts, if the rows have them.
-    layouts: Vec<layouts::Setting<'a>>,
+    layouts: Vec<layouts::LayoutComparison<'a>>,
     /// The result tables: a heading and the rows for each network profile and cluster size.
     settings: Vec<(String, Vec<&'a Series<'a>>)>,
     /// With two comparisons, how the second differs from the first.
@@ -190,22 +191,24 @@ impl Series<'_> {
 }
 
 impl<'a> Section<'a> {
-    fn new(profile: &str, all: &[&'a Series<'a>]) -> Self {
-        let nodes = all.iter().map(|one| one.row.summary.nodes).max().unwrap_or(0);
-        let largest: Vec<_> =
-            all.iter().copied().filter(|one| one.row.summary.nodes == nodes).collect();
+    fn new(profile: &str, all_series: &[&'a Series<'a>]) -> Self {
+        let nodes = all_series.iter().map(|one| one.row.summary.nodes).max().unwrap_or(0);
+        let largest_series: Vec<_> =
+            all_series.iter().copied().filter(|one| one.row.summary.nodes == nodes).collect();
         let figures = [
-            curves::ack_latency(&largest),
-            curves::convergence_time(&largest),
-            curves::peers_reached(&largest),
-            curves::stale_reads(&largest),
-            curves::convergence_by_traffic(&largest),
-            curves::convergence_by_size(all),
+            curves::ack_latency(&largest_series),
+            curves::convergence_time(&largest_series),
+            curves::peers_reached(&largest_series),
+            curves::stale_reads(&largest_series),
+            curves::convergence_by_traffic(&largest_series),
+            curves::convergence_by_size(all_series),
         ];
-        let per_peer = largest.iter().map(|one| (*one, lanes::figures(one)));
-        let by_label = split_by(all, |one| one.label.clone());
+        let per_peer = largest_series.iter().map(|one| (*one, lanes::figures(one)));
+        let by_label = split_by(all_series, |one| one.label.clone());
         Self {
-            title: largest.first().map_or(profile.to_owned(), |one| one.row.profile_and_size()),
+            title: largest_series
+                .first()
+                .map_or(profile.to_owned(), |one| one.row.profile_and_size()),
             legend: by_label.iter().map(|(_, same_label)| *same_label[0]).collect(),
             figures: figures.into_iter().flatten().collect(),
             per_peer: per_peer.filter(|(_, figures)| nodes > 1 && !figures.is_empty()).collect(),

@@ -6,7 +6,7 @@
 use super::Figure;
 use super::answer::Answer;
 use super::axis::Axis;
-use super::chart::{Chart, HALF, Mark, Pen, THIRD};
+use super::chart::{Chart, HALF_WIDTH, Mark, Pen, THIRD_WIDTH};
 use crate::lab::questions::throughput;
 use crate::lab::summary::peak::{Report, Row};
 use crate::lab::summary::row::split_by;
@@ -31,7 +31,7 @@ impl Answer {
             format!("{}, {}, {other_size}", setup.layout, setup.consistency)
         });
         let workloads = split_by(&rows, |it| it.setup.workload.to_string());
-        let size = if workloads.len() == 3 { THIRD } else { HALF };
+        let size = if workloads.len() == 3 { THIRD_WIDTH } else { HALF_WIDTH };
         let figures = workloads.iter().map(|(_, workload_rows)| {
             let (workload, mut chart) = (workload_rows[0].setup.workload, Chart::default());
             for ((_, rows), pen) in series.iter().zip((0..).map(Pen)) {
@@ -47,12 +47,12 @@ impl Answer {
                     (points(|it| it.measured.median), points(|it| it.projected.median));
                 chart.add(Mark::Line(pen), measured.clone());
                 chart.add(Mark::Dashed(pen), projected.clone());
-                chart.add(Mark::Outlines(pen), projected);
+                chart.add(Mark::HollowMarkers(pen), projected);
                 chart.add(Mark::Markers(pen), measured);
             }
             let (positions, rates) = chart.values();
             let max_of = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
-            let x = Axis::linear(x_title, max_of(&positions)).ticked_at(positions);
+            let x = Axis::linear(x_title, max_of(&positions)).with_ticks_at(positions);
             let projected =
                 if report.has_projection() { " Dashed and hollow: projected." } else { "" };
             Figure {

@@ -61,7 +61,7 @@ pub(super) struct Runner<'a, R> {
 #[derive(Default)]
 struct Phase {
     records: ByPeer<Records>,
-    arrivals: Arrivals,
+    arrivals: DotArrivals,
     costs: Costs,
     /// Bounds the error of a time difference between any two peers.
     clock_error: Duration,
@@ -70,19 +70,19 @@ struct Phase {
 /// The dots of a phase's writes, and when they reached each peer. Empty for a phase with reads, and below wire level
 /// 26, where nodes do not report dots.
 #[derive(Default)]
-struct Arrivals {
-    writes: Vec<ProbeWrite>,
+struct DotArrivals {
+    write_dots: Vec<ProbeWrite>,
     /// For each peer, the number of each write that reached it, with the time.
-    received: ByPeer<Vec<(usize, Duration)>>,
+    arrival_times: ByPeer<Vec<(usize, Duration)>>,
     /// How many writes lost a conflict.
-    conflicts: Option<usize>,
+    conflict_count: Option<usize>,
 }
 
 impl<R: MemberRpc> Runner<'_, R> {
     /// Performs run number `run`, and adds the time that each write took to each peer to `delays`.
     pub(super) async fn run(&self, run: usize, delays: &mut Delays) -> Result<Run, AttachError> {
         let mut offsets = self.session.measure_clock_offsets().await?;
-        let (live_at_start, peers) = (self.session.live_peers(), self.session.names());
+        let (live_at_start, node_names) = (self.session.live_peers(), self.session.names());
         let (plan, write_steps) = self.plan_writes(&live_at_start, run);
         let load =
             self.run_phase(&write_steps, self.point.config.value_bytes, &mut offsets).await?;
@@ -91,19 +91,20 @@ impl<R: MemberRpc> Runner<'_, R> {
         // the peer when the key has its stamp or a later one there.
         let reached_by =
             if self.session.reports_dots() { ReachedBy::Dot } else { ReachedBy::Stamp };
-        let recorder = Recorder::with(reached_by, peers.len(), &plan);
-        let (mut final_states, routes) =
-            self.feed_recorder(&load, plan.len(), peers.len(), &recorder);
+        let recorder = Recorder::with_reached_by(reached_by, node_names.len(), &plan);
+        let (mut final_states, first_deliveries) =
+            self.feed_recorder(&load, plan.len(), node_names.len(), &recorder);
         delays.add(&recorder.history_at(load.records.keys().copied()));
-        let by_shard = self.layout.map(|layout| self.evaluate_shards(layout, &recorder, &load));
-        if by_shard.is_some() {
-            // A partitioned cluster has final states only per shard, and those are in `by_shard`.
+        let sharded_result =
+            self.layout.map(|layout| self.evaluate_shards(layout, &recorder, &load));
+        if sharded_result.is_some() {
+            // A partitioned cluster has final states only per shard, and those are in `sharded_result`.
             final_states.clear();
         }
 
         // Choose `read_window`, the longest delay between a write's acknowledgement and a read of it. It is twice the
         // time in which 90 % of the load's writes reached all peers.
-        let convergence_p90 = by_shard
+        let convergence_p90 = sharded_result
             .clone()
             .unwrap_or_else(|| recorder.finish(&final_states))
             .converge_from_issue
@@ -118,9 +119,9 @@ impl<R: MemberRpc> Runner<'_, R> {
             && !point.failing_node_has_clients;
         let (mut read_phase, mut read_phase_steps) = (Phase::default(), Vec::new());
         if needs_reads {
-            let states = self.session.snapshots(&self.session.live_peers()).await?;
+            let snapshots = self.session.snapshots(&self.session.live_peers()).await?;
             let seed = point.config.run_seed(run);
-            read_phase_steps = self.plan_reads(&write_steps, &load, &states, read_window, seed);
+            read_phase_steps = self.plan_reads(&write_steps, &load, &snapshots, read_window, seed);
             // A read recognizes its write by the beginning of the value.
             let value_bytes = point.config.value_bytes.max(VALUE_HEAD_BYTES);
             read_phase = self.run_phase(&read_phase_steps, value_bytes, &mut offsets).await?;
@@ -129,7 +130,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         let clock_error = load.clock_error.max(read_phase.clock_error);
         let shards = self.layout.map_or(1, Layout::shards);
         let replicas: usize = load.records.values().map(|records| records.shards.len()).sum();
-        let replicas_per_shard = replicas as f64 / shards as f64;
+        let live_replicas_per_shard = replicas as f64 / shards as f64;
         let (costs, mut reads) = (load.costs, read_phase.reads_after_ack());
         if point.is_strong() && read_at != Some(ReadAt::Local) {
             // A read that began within the clock error of the acknowledgement may really have overlapped the write. If
@@ -147,17 +148,17 @@ impl<R: MemberRpc> Runner<'_, R> {
         let observed = Observed {
             final_states,
             costs,
-            peers,
+            node_names,
             clock_error,
             reads,
-            routes,
-            copies: replicas_per_shard,
-            by_shard,
+            first_deliveries,
+            live_replicas_per_shard,
+            sharded_result,
         };
         let mut run = Run::new(&point, run, &recorder, observed);
         // Before wire level 28, a node writes the same value again and again. `equal_values` makes the report warn of
         // that.
-        run.detail.equal_values = self.session.level < LEVEL_28;
+        run.detail.equal_values = self.session.wire_level < LEVEL_28;
         if read_at.is_some() {
             self.record_read_latencies(&read_phase_steps, read_phase.costs, &mut run).await?;
         }
@@ -197,13 +198,13 @@ impl<R: MemberRpc> Runner<'_, R> {
         peer_count: usize,
         recorder: &Recorder,
     ) -> (Vec<Option<NodeEnd>>, Vec<DeliveryHop>) {
-        for probe_write in load.arrivals.writes.iter().filter(|it| it.write < write_count) {
-            recorder.amend(probe_write.write, |trace| {
+        for probe_write in load.arrivals.write_dots.iter().filter(|it| it.write < write_count) {
+            recorder.amend_trace(probe_write.write, |trace| {
                 trace.dot = Some((probe_write.shard, probe_write.dot))
             });
         }
         let ids = self.session.ids();
-        let (mut final_states, mut routes) = (vec![None; peer_count], Vec::new());
+        let (mut final_states, mut first_deliveries) = (vec![None; peer_count], Vec::new());
         for (peer, records) in &load.records {
             for (write, at) in records.issued.iter().filter(|(write, ..)| *write < write_count) {
                 recorder.issued(*write, *at);
@@ -218,19 +219,19 @@ impl<R: MemberRpc> Runner<'_, R> {
             {
                 recorder.seen(*peer, *key, *stamp, *at);
             }
-            for (write, at) in load.arrivals.received.get(peer).into_iter().flatten() {
-                recorder.received(*peer, *write, *at);
+            for (write, at) in load.arrivals.arrival_times.get(peer).into_iter().flatten() {
+                recorder.record_dot(*peer, *write, *at);
             }
             let (digest_hash, fingerprint) = records.summary;
             final_states[*peer] =
                 Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint });
             for shard in &records.shards {
-                routes.extend(DeliveryHop::all(*peer, &shard.arrivals, |id| {
+                first_deliveries.extend(DeliveryHop::from_arrivals(*peer, &shard.arrivals, |id| {
                     ids.iter().position(|peer_id| *peer_id == id)
                 }));
             }
         }
-        (final_states, routes)
+        (final_states, first_deliveries)
     }
 
     /// Fetches how long each read of the read phase took, and records the latencies and the phase's `costs` in `run`.
@@ -243,7 +244,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         // `Waits` asks a peer for the latencies of its reads.
         let latency_reports = self.session.request_all(|_| Command::Waits).await?;
         // The reads of a peer that has dropped out do not count.
-        let issued = steps
+        let issued_count = steps
             .iter()
             .filter(|(peer, step)| step.is_read && latency_reports.contains_key(peer))
             .count();
@@ -253,11 +254,11 @@ impl<R: MemberRpc> Runner<'_, R> {
                 latencies.extend(peer_latencies);
             }
         }
-        let unanswered = issued.saturating_sub(latencies.len());
-        let times = Samples::new(latencies, unanswered).summary();
+        let unanswered_count = issued_count.saturating_sub(latencies.len());
+        let times = Samples::new(latencies, unanswered_count).summary();
         let measures = &mut run.detail.measures;
         (measures.read_p50_ms, measures.read_p99_ms) = (times.p50, times.p99);
-        (measures.reads, measures.reads_unanswered) = (Some(issued), Some(unanswered));
+        (measures.reads, measures.reads_unanswered) = (Some(issued_count), Some(unanswered_count));
         measures.messages_per_operation =
             Some(rounded(costs.messages as f64 / steps.len().max(1) as f64));
         Ok(())
@@ -265,22 +266,22 @@ impl<R: MemberRpc> Runner<'_, R> {
 
     /// Whether any peer has the role that `--read-at` names, for any key of the read phase.
     pub(super) async fn has_reader(&self) -> Result<bool, AttachError> {
-        let states = self.session.snapshots(&self.session.live_peers()).await?;
+        let snapshots = self.session.snapshots(&self.session.live_peers()).await?;
         Ok((0..READ_KEYS)
-            .any(|key| !self.eligible_readers(&states, self.point.config.keys + key).is_empty()))
+            .any(|key| !self.eligible_readers(&snapshots, self.point.config.keys + key).is_empty()))
     }
 
     /// Returns the peers that have the role of `--read-at` in the key's shard, or all peers without that flag.
-    fn eligible_readers(&self, states: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
+    fn eligible_readers(&self, snapshots: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
         let ids = self.session.ids();
         let shard = self.layout.map(|layout| layout.shard_of(&self.session.probe_key(key)));
-        let has_role = |(peer, state): &(&usize, &Snapshot)| {
+        let has_role = |(peer, snapshot): &(&usize, &Snapshot)| {
             let peer_id = ids[**peer];
             // The shard's primary and whether this peer votes, or `None` if the peer has no replica of the shard. In a
             // partitioned cluster every replica counts as a voter.
             let replica = match shard {
-                None => Some((state.primary, state.voters.contains(&peer_id))),
-                Some(shard) => state.replicas.get(&shard).map(|replica| (replica.primary, true)),
+                None => Some((snapshot.primary, snapshot.voters.contains(&peer_id))),
+                Some(shard) => snapshot.replicas.get(&shard).map(|replica| (replica.primary, true)),
             };
             let is_primary = replica.is_some_and(|(primary, _)| primary == Some(peer_id));
             let is_voter = replica.is_some_and(|(_, is_voter)| is_voter);
@@ -292,7 +293,7 @@ impl<R: MemberRpc> Runner<'_, R> {
                 None => true,
             }
         };
-        states.iter().filter(has_role).map(|(peer, _)| *peer).collect()
+        snapshots.iter().filter(has_role).map(|(peer, _)| *peer).collect()
     }
 
     /// Evaluates each shard on the peers that serve it, and combines the results.
@@ -308,9 +309,9 @@ impl<R: MemberRpc> Runner<'_, R> {
                 Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint })
             };
             let final_states: Vec<_> = (0..self.session.ids().len()).map(final_state).collect();
-            recorder.finish_keys(&final_states, |key| shard_of_key[key] == shard)
+            recorder.finish_shard(&final_states, |key| shard_of_key[key] == shard)
         };
-        recorder.combine(&layout.ids().map(evaluate).collect::<Vec<_>>())
+        recorder.combine_shards(&layout.ids().map(evaluate).collect::<Vec<_>>())
     }
 
     /// Plans the read phase. It repeats the first `READ_KEYS` of the load's `writes` on fresh keys. Each is followed by
@@ -323,7 +324,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         &self,
         writes: &[(usize, Step)],
         load: &Phase,
-        states: &ByPeer<Snapshot>,
+        snapshots: &ByPeer<Snapshot>,
         read_window: Duration,
         seed: u64,
     ) -> Vec<(usize, Step)> {
@@ -333,16 +334,16 @@ impl<R: MemberRpc> Runner<'_, R> {
         let (ack_times, mut steps) = (load.ack_times(), Vec::new());
         let read_at = self.point.conditions.read_at;
         for (writer, step) in writes.iter().take(READ_KEYS) {
-            let Some((acked, issued)) =
+            let Some((acked_at, issued_at)) =
                 ack_times.get(&step.write).zip(issue_times.get(&step.write))
             else {
                 continue;
             };
-            let write_latency = acked.saturating_sub(*issued);
+            let write_latency = acked_at.saturating_sub(*issued_at);
             // The fresh keys are numbered after those of the load.
             let write = Step { key: self.point.config.keys + step.write, ..*step };
             steps.push((*writer, write));
-            let mut readers = self.eligible_readers(states, write.key);
+            let mut readers = self.eligible_readers(snapshots, write.key);
             if readers.len() > 1 {
                 readers.retain(|peer| peer != writer);
             }
@@ -391,21 +392,21 @@ impl<R: MemberRpc> Runner<'_, R> {
         // enough for the command to reach the farthest peer.
         let longest_one_way =
             offsets.values().map(|offset| offset.error()).max().unwrap_or_default();
-        let start = session.now() + START_MARGIN + 2 * longest_one_way;
+        let start = session.coordinator_time() + START_MARGIN + 2 * longest_one_way;
         session.request_all(|peer| Command::Start(offsets[&peer].to_peer(start))).await?;
         let end = start + steps.last().map(|(_, step)| step.at).unwrap_or_default();
-        Timer::after(end.saturating_sub(session.now())).await;
+        Timer::after(end.saturating_sub(session.coordinator_time())).await;
 
         let deadline = Instant::now() + self.point.config.deadline;
-        let mut sent = self.await_convergence(deadline).await?;
-        let mut arrivals = Arrivals::default();
+        let mut traffic = self.await_convergence(deadline).await?;
+        let mut arrivals = DotArrivals::default();
         if session.reports_dots() && steps.iter().all(|(_, step)| !step.is_read) {
             arrivals = self.await_dots(deadline).await?;
             // Read the traffic counters again, to include what was sent until the last dot arrived.
-            sent = self.await_convergence(deadline).await?;
+            traffic = self.await_convergence(deadline).await?;
         }
-        let (messages, bytes) = sent;
-        let seconds = session.now().saturating_sub(start).as_secs_f64();
+        let (messages, bytes) = traffic;
+        let seconds = session.coordinator_time().saturating_sub(start).as_secs_f64();
 
         let mut records = self.collect_records(steps.len()).await?;
         let offsets_before = std::mem::replace(offsets, session.measure_clock_offsets().await?);
@@ -414,7 +415,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         // Count the writes that lost a conflict. `await_dots` has counted them by key and stamp, if it ran. Otherwise
         // count them by stamp alone. That can be too low, because stamps are not unique across shards.
         let losers: BTreeSet<_> = records.values().flat_map(|it| &it.losers).collect();
-        let conflicts = arrivals.conflicts.unwrap_or(losers.len()) as u64;
+        let conflicts = arrivals.conflict_count.unwrap_or(losers.len()) as u64;
         let costs = Costs { messages, bytes, conflicts, seconds };
         Ok(Phase { records, arrivals, costs, clock_error })
     }
@@ -426,12 +427,12 @@ impl<R: MemberRpc> Runner<'_, R> {
             let (mut pending_operations, mut messages, mut bytes) = (0, 0, 0);
             // Each distinct (shard, hash of its probe keys) that some peer reports. `None` stands for an unpartitioned
             // cluster's data.
-            let mut states = BTreeSet::new();
+            let mut key_hashes = BTreeSet::new();
             for (outcome, _) in self.session.request_all(|_| Command::Poll).await?.into_values() {
                 if let Outcome::Progress(progress) = outcome {
                     pending_operations += progress.pending;
-                    states.insert((None, progress.state));
-                    states.extend(
+                    key_hashes.insert((None, progress.state));
+                    key_hashes.extend(
                         progress.shards.iter().map(|(shard, state)| (Some(*shard), *state)),
                     );
                     let (peer_messages, peer_bytes) = progress.sent;
@@ -439,9 +440,9 @@ impl<R: MemberRpc> Runner<'_, R> {
                     bytes += peer_bytes;
                 }
             }
-            let shards: BTreeSet<_> = states.iter().map(|(shard, _)| shard).collect();
-            let has_one_state_per_shard = states.len() == shards.len();
-            if (pending_operations == 0 && has_one_state_per_shard) || Instant::now() > deadline {
+            let shards: BTreeSet<_> = key_hashes.iter().map(|(shard, _)| shard).collect();
+            let has_one_hash_per_shard = key_hashes.len() == shards.len();
+            if (pending_operations == 0 && has_one_hash_per_shard) || Instant::now() > deadline {
                 return Ok((messages, bytes));
             }
             Timer::after(POLL_INTERVAL).await;
@@ -450,28 +451,30 @@ impl<R: MemberRpc> Runner<'_, R> {
 
     /// Waits until every replica has the dots of all acknowledged writes, or the deadline passes. Peers can agree on
     /// the keys before that, because a write that loses a conflict changes no key.
-    async fn await_dots(&self, deadline: Instant) -> Result<Arrivals, AttachError> {
-        let writes = self.collect_writes().await?.own;
-        let mut received = ByPeer::new();
-        while self.session.live_peers().iter().any(|peer| !received.contains_key(peer)) {
+    async fn await_dots(&self, deadline: Instant) -> Result<DotArrivals, AttachError> {
+        let write_dots = self.collect_writes().await?.own;
+        let mut arrival_times = ByPeer::new();
+        while self.session.live_peers().iter().any(|peer| !arrival_times.contains_key(peer)) {
             let is_past_deadline = Instant::now() > deadline;
-            let mut waiting = self.session.live_peers();
-            waiting.retain(|peer| !received.contains_key(peer));
-            let command = |_| Command::Received(writes.clone());
-            for (peer, outcome) in self.request_in_batches(&waiting, writes.len(), command).await? {
+            let mut waiting_peers = self.session.live_peers();
+            waiting_peers.retain(|peer| !arrival_times.contains_key(peer));
+            let command = |_| Command::Received(write_dots.clone());
+            for (peer, outcome) in
+                self.request_in_batches(&waiting_peers, write_dots.len(), command).await?
+            {
                 let times = if let Outcome::Received(times) = outcome { times } else { Vec::new() };
                 if is_past_deadline || times.iter().all(|(_, at)| at.is_some()) {
                     let arrived = times.into_iter().filter_map(|(write, at)| Some((write, at?)));
-                    received.insert(peer, arrived.collect::<Vec<_>>());
+                    arrival_times.insert(peer, arrived.collect::<Vec<_>>());
                 }
             }
-            if waiting.iter().any(|peer| !received.contains_key(peer)) {
+            if waiting_peers.iter().any(|peer| !arrival_times.contains_key(peer)) {
                 Timer::after(POLL_INTERVAL).await;
             }
         }
         // Ask again, because the writes that have arrived meanwhile may have caused more conflicts.
         let losers: BTreeSet<_> = self.collect_writes().await?.losers.into_iter().collect();
-        Ok(Arrivals { writes, received, conflicts: Some(losers.len()) })
+        Ok(DotArrivals { write_dots, arrival_times, conflict_count: Some(losers.len()) })
     }
 
     /// Asks all peers for the dots of the writes that they issued in this phase, and for the writes that they saw lose
@@ -505,14 +508,14 @@ impl<R: MemberRpc> Runner<'_, R> {
         Ok(all)
     }
 
-    /// Fetches every live peer's records of a phase with this many `steps`.
-    async fn collect_records(&self, steps: usize) -> Result<ByPeer<Records>, AttachError> {
+    /// Fetches every live peer's records of a phase with this many `step_count`.
+    async fn collect_records(&self, step_count: usize) -> Result<ByPeer<Records>, AttachError> {
         // If the phase overrides further settings (`variation`), peers also record from where each write came, which
         // doubles their records.
         let entries_per_step = 1 + usize::from(self.variation.is_some());
         let (peers, entries_per_peer) = (
             self.session.live_peers(),
-            entries_per_step * steps.max(self.point.config.keys + READ_KEYS),
+            entries_per_step * step_count.max(self.point.config.keys + READ_KEYS),
         );
         let outcomes =
             self.request_in_batches(&peers, entries_per_peer, |_| Command::Collect).await?;
@@ -524,24 +527,24 @@ impl<R: MemberRpc> Runner<'_, R> {
     }
 }
 
-/// Converts the peers' times to the coordinator's clock, counted from `start`. `earlier` and `later` are the offsets
+/// Converts the peers' times to the coordinator's clock, counted from `start`. `offsets_before` and `offsets_after` are the offsets
 /// before and after the phase. Returns the sum of the two largest errors of an offset, which bounds the error of a time
 /// difference between any two peers.
 fn to_coordinator_times(
     records: &mut ByPeer<Records>,
-    arrivals: &mut Arrivals,
-    earlier: &ByPeer<Offset>,
-    later: &ByPeer<Offset>,
+    arrivals: &mut DotArrivals,
+    offsets_before: &ByPeer<Offset>,
+    offsets_after: &ByPeer<Offset>,
     start: Duration,
 ) -> Duration {
     let mut errors = Vec::new();
     for (peer, Records { issued, acked, seen, reads, .. }) in records {
-        let before = earlier[peer];
-        let after = later.get(peer).copied().unwrap_or(before);
+        let before = offsets_before[peer];
+        let after = offsets_after.get(peer).copied().unwrap_or(before);
         errors.push(before.error().max(after.error()));
         let times = issued.iter_mut().map(|(_, at)| at);
         let times = times.chain(acked.iter_mut().chain(seen).map(|(_, _, at)| at));
-        let received = arrivals.received.get_mut(peer).into_iter().flatten();
+        let received = arrivals.arrival_times.get_mut(peer).into_iter().flatten();
         let times = times.chain(received.map(|(_, at)| at));
         for time in times.chain(reads.iter_mut().map(|(_, at, _)| at)) {
             *time = before.to_coordinator(after, *time).saturating_sub(start);

@@ -31,7 +31,7 @@ pub(super) const COORDINATOR: usize = 0;
 const CLOCK_SAMPLES: usize = 10;
 
 /// How long the peers may take to become ready, or to clean up.
-const SETTLE_TIME: Duration = Duration::from_secs(20);
+const SETTLING_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// How long a mode switch waits for a member that no peer reaches. This outlasts a Wi-Fi stall of 2 s.
 const ABSENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,21 +60,22 @@ pub(super) struct Session<'a, R> {
     /// The peers that have dropped out, each with a sentence that says why.
     dropped_out: Mutex<ByPeer<String>>,
     /// The cluster's wire level, or 0 if the coordinator is too old to report it.
-    pub(super) level: u8,
+    pub(super) wire_level: u8,
     /// The coordinator's clock at its last response.
-    now: Mutex<Duration>,
+    coordinator_time: Mutex<Duration>,
 }
 
 impl<'a, R: MemberRpc> Session<'a, R> {
     /// Finds the members that respond, and the cluster's wire level. Changes nothing in the cluster.
     pub(super) async fn discover(rpc: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
         let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
-        let (absent, dropped_out, now) = Default::default();
-        let mut session = Self { rpc, id, peers, absent, dropped_out, level: 0, now };
+        let (absent, dropped_out, coordinator_time) = Default::default();
+        let mut session =
+            Self { rpc, id, peers, absent, dropped_out, wire_level: 0, coordinator_time };
         // At first the coordinator is the only peer. Its description lists all members.
         let members = session.await_ready().await?.into_values().flat_map(|it| it.members);
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
-        crate::text::distinguish(session.peers.iter_mut().map(|(id, name)| (*id, name)));
+        crate::text::make_names_unique(session.peers.iter_mut().map(|(id, name)| (*id, name)));
         session.peers.sort_by_key(|(id, name)| (*id != coordinator, name.clone()));
         // Ask every member once. Those that do not answer move from `peers` to `absent`, the highest number first, so
         // that each removal leaves the remaining numbers valid.
@@ -89,7 +90,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
             .unwrap_or_default()
             .remove(&COORDINATOR);
         if let Some(Some((Ok(Outcome::Level(level)), _))) = answer {
-            session.level = level;
+            session.wire_level = level;
         }
         Ok(session)
     }
@@ -97,9 +98,9 @@ impl<'a, R: MemberRpc> Session<'a, R> {
     /// Repeats discovery until the absent members return or appear to be down, so that a mode switch may leave them
     /// out. Fails if an absent member has a link to another peer, but still none to the coordinator.
     pub(super) async fn await_absent(mut self) -> Result<Self, AttachError> {
-        let began = self.now();
+        let began_at = self.coordinator_time();
         while !self.absent.is_empty() {
-            let waited = self.now().saturating_sub(began);
+            let waited = self.coordinator_time().saturating_sub(began_at);
             match self.find_absent_with_other_link().await? {
                 None if waited >= ABSENT_TIMEOUT => break,
                 Some((member, peer)) if waited >= RELINK_TIMEOUT => {
@@ -133,7 +134,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
     /// Whether the nodes are recent enough to report when each write's dot arrives. The same wire level lets them hide
     /// the measurement's keys from clients, and report their disk syncs.
     pub(super) fn reports_dots(&self) -> bool {
-        self.level >= LEVEL_26
+        self.wire_level >= LEVEL_26
     }
 
     /// Returns a snapshot of the state of each of these peers that answers.
@@ -145,8 +146,8 @@ impl<'a, R: MemberRpc> Session<'a, R> {
 
     /// Records that a peer has dropped out, so that it gets no further work. Fails for the coordinator, without which
     /// no peer can be reached.
-    pub(super) fn drop_peer(&self, peer: usize, why: &str) -> Result<(), AttachError> {
-        let message = format!("{} dropped out: {why}.", self.peers[peer].1);
+    pub(super) fn drop_peer(&self, peer: usize, reason: &str) -> Result<(), AttachError> {
+        let message = format!("{} dropped out: {reason}.", self.peers[peer].1);
         if peer == COORDINATOR {
             return Err(AttachError::Unreachable(message));
         }
@@ -183,8 +184,8 @@ impl<'a, R: MemberRpc> Session<'a, R> {
     }
 
     /// Returns the time on the coordinator's clock at its last response.
-    pub(super) fn now(&self) -> Duration {
-        *self.now.lock()
+    pub(super) fn coordinator_time(&self) -> Duration {
+        *self.coordinator_time.lock()
     }
 
     /// Sends each of `peers` its command, and returns the answers without acting on silence or refusals.
@@ -195,7 +196,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
     ) -> Result<ByPeer<Answer>, AttachError> {
         let request = |peer: &usize| (self.peers[*peer].0, Request::Probe(self.id, command(*peer)));
         let responses = self.rpc.call_all(peers.iter().map(request).collect()).await?;
-        *self.now.lock() = responses.now;
+        *self.coordinator_time.lock() = responses.now;
         let each = responses.each.into_iter();
         let answers = each.map(|response| match response? {
             (Response::Probe(result), timing) => Some((result, timing)),
@@ -214,16 +215,18 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         let mut outcomes = ByPeer::new();
         for (peer, answer) in self.send(peers, command).await? {
             let name = &self.peers[peer].1;
-            let why = match answer {
+            let reason = match answer {
                 Some((Ok(outcome), timing)) => {
                     outcomes.insert(peer, (outcome, timing));
                     continue;
                 }
-                Some((Err(why @ Refusal::NoSession), _)) => why.to_string(),
-                Some((Err(why), _)) => return Err(AttachError::Refused(format!("{name}: {why}"))),
+                Some((Err(refusal @ Refusal::NoSession), _)) => refusal.to_string(),
+                Some((Err(refusal), _)) => {
+                    return Err(AttachError::Refused(format!("{name}: {refusal}")));
+                }
                 None => "it died or became unreachable".to_owned(),
             };
-            self.drop_peer(peer, &why)?;
+            self.drop_peer(peer, &reason)?;
         }
         Ok(outcomes)
     }
@@ -238,7 +241,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
 
     /// Waits until all live peers serve clients in the same epoch, and returns their descriptions.
     pub(super) async fn await_ready(&self) -> Result<ByPeer<Description>, AttachError> {
-        let deadline = Instant::now() + SETTLE_TIME;
+        let deadline = Instant::now() + SETTLING_TIME_MAX;
         loop {
             let mut all = ByPeer::new();
             for (peer, (outcome, _)) in self.request_all(|_| Command::Describe).await? {
@@ -253,9 +256,9 @@ impl<'a, R: MemberRpc> Session<'a, R> {
             let Some((peer, description)) = lagging else { return Ok(all) };
             if Instant::now() > deadline {
                 let name = &self.peers[*peer].1;
-                let why =
+                let reason =
                     description.unready.as_deref().unwrap_or("it has missed a switch of the mode");
-                return Err(AttachError::Refused(format!("{name} is not ready: {why}")));
+                return Err(AttachError::Refused(format!("{name} is not ready: {reason}")));
             }
             Timer::after(POLL_INTERVAL).await;
         }
@@ -288,7 +291,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
 
     /// Ends the session, and waits until the responding peers have undone its changes.
     pub(super) async fn close(&self) -> Result<(), AttachError> {
-        let deadline = Instant::now() + SETTLE_TIME;
+        let deadline = Instant::now() + SETTLING_TIME_MAX;
         let mut unfinished: Vec<_> = (0..self.peers.len()).collect();
         while Instant::now() < deadline {
             let answers = self.send(&unfinished, |_| Command::Close).await?;

@@ -21,10 +21,12 @@ pub(super) struct Delays(BTreeMap<(usize, usize), Vec<Duration>>);
 impl Delays {
     /// Adds the delays of one run.
     pub(super) fn add(&mut self, history: &History) {
-        for (peer, arrivals) in &history.visible {
+        for (peer, arrivals) in &history.arrivals_by_node {
             for (write, arrived) in history.writes.iter().zip(arrivals) {
                 let writer = write.planned.node;
-                if let Some((issued, at)) = write.issued.zip(*arrived).filter(|_| writer != *peer) {
+                if let Some((issued, at)) =
+                    write.issued_at.zip(*arrived).filter(|_| writer != *peer)
+                {
                     let samples = self.0.entry((writer, *peer)).or_default();
                     samples.push(at.saturating_sub(issued));
                     samples.truncate(SAMPLES_PER_LINK_MAX);

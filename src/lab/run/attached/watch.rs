@@ -35,12 +35,12 @@ pub(super) struct DropoutMonitor<'a, R> {
 /// One period in which a peer had no link to the coordinator, and its recovery.
 struct Absence {
     /// The time of the last poll at which the peer had no link.
-    last_unlinked: Instant,
+    last_unlinked_at: Instant,
     /// The time of the first such poll.
-    began: Instant,
+    first_unlinked_at: Instant,
     /// The other peers' states when this peer returned, which it must catch up with. `None` until it returns.
-    targets: Option<Vec<Snapshot>>,
-    /// The time from `last_unlinked` until the peer had caught up. `None` until then.
+    catch_up_targets: Option<Vec<Snapshot>>,
+    /// The time from `last_unlinked_at` until the peer had caught up. `None` until then.
     catch_up_time: Option<Duration>,
 }
 
@@ -104,10 +104,16 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 });
             for peer in unlinked {
                 // An absence continues if the peer has not returned since the last poll. Otherwise a new one begins.
-                let ongoing = self.absences.get(&peer).filter(|absence| absence.targets.is_none());
-                let began = ongoing.map_or(polled_at, |absence| absence.began);
-                let absence =
-                    Absence { last_unlinked: polled_at, began, targets: None, catch_up_time: None };
+                let ongoing =
+                    self.absences.get(&peer).filter(|absence| absence.catch_up_targets.is_none());
+                let first_unlinked_at =
+                    ongoing.map_or(polled_at, |absence| absence.first_unlinked_at);
+                let absence = Absence {
+                    last_unlinked_at: polled_at,
+                    first_unlinked_at,
+                    catch_up_targets: None,
+                    catch_up_time: None,
+                };
                 let is_first_dropout = self.absences.insert(peer, absence).is_none();
                 if is_first_dropout {
                     notify(&format!("{} has dropped out.", names[peer]));
@@ -123,15 +129,17 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 .filter(|(peer, absence)| linked.contains(peer) && absence.catch_up_time.is_none())
             {
                 // The first poll after the return asks all linked peers, and their states become the targets.
-                let queried = if absence.targets.is_none() { &linked[..] } else { &[*peer] };
+                let queried =
+                    if absence.catch_up_targets.is_none() { &linked[..] } else { &[*peer] };
                 let mut snapshots = session.snapshots(queried).await?;
                 let peer_state = snapshots.remove(peer);
-                let targets =
-                    absence.targets.get_or_insert_with(|| snapshots.into_values().collect());
+                let targets = absence
+                    .catch_up_targets
+                    .get_or_insert_with(|| snapshots.into_values().collect());
                 if peer_state.is_some_and(|peer_state| {
                     targets.iter().all(|target| has_caught_up_with(&peer_state, target))
                 }) {
-                    absence.catch_up_time = Some(absence.last_unlinked.elapsed());
+                    absence.catch_up_time = Some(absence.last_unlinked_at.elapsed());
                     notify(&format!("{} is back, and has caught up.", names[*peer]));
                 }
             }
@@ -150,9 +158,10 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
             Dropout {
                 name: names[*peer].clone(),
                 was_primary: self.primaries.contains(peer),
-                returned: absence.is_some_and(|absence| absence.targets.is_some()),
-                unlinked_ms: absence
-                    .map_or(0.0, |absence| milliseconds(absence.last_unlinked - absence.began)),
+                returned: absence.is_some_and(|absence| absence.catch_up_targets.is_some()),
+                unlinked_ms: absence.map_or(0.0, |absence| {
+                    milliseconds(absence.last_unlinked_at - absence.first_unlinked_at)
+                }),
                 catch_up_ms: absence.and_then(|absence| absence.catch_up_time).map(milliseconds),
             }
         }))

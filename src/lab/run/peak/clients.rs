@@ -20,7 +20,7 @@ pub(super) struct Client(Vec<VecDeque<Connection>>);
 pub(super) struct Connection {
     stream: BufReader<TcpStream>,
     /// The number of replies that have not been read yet.
-    unanswered: usize,
+    unanswered_count: usize,
     /// The first line of the last reply.
     last_reply_line: String,
 }
@@ -65,39 +65,39 @@ impl Connection {
     pub(super) fn open(address: SocketAddr) -> io::Result<Self> {
         Ok(Self {
             stream: BufReader::new(connect(address)?),
-            unanswered: 0,
+            unanswered_count: 0,
             last_reply_line: String::new(),
         })
     }
 
     /// Times the convergence of one write: sets `key`, and returns the time until `peers` other replicas had confirmed
     /// it. Returns `None` if `deadline` came first.
-    pub(super) fn probe(
+    pub(super) fn time_convergence(
         &mut self,
         key: &str,
         peers: usize,
         deadline: Instant,
     ) -> io::Result<Option<Duration>> {
-        let issued = Instant::now();
-        let limit = deadline.saturating_duration_since(issued);
+        let issued_at = Instant::now();
+        let limit = deadline.saturating_duration_since(issued_at);
         self.stream.get_ref().set_read_timeout(Some(limit + REPLY_TIMEOUT))?;
         // A `WAIT` timeout of 0 would mean no timeout.
         let requests = format!("SET {key} 1\r\nWAIT {peers} {}\r\n", limit.as_millis().max(1));
         self.send(requests.as_bytes(), 2)?;
         self.await_replies()?;
-        Ok((self.last_reply_line == format!(":{peers}\r\n")).then(|| issued.elapsed()))
+        Ok((self.last_reply_line == format!(":{peers}\r\n")).then(|| issued_at.elapsed()))
     }
 
     /// Waits for the replies to the previous pipeline, then sends the next, which has this many `requests`.
     fn send(&mut self, bytes: &[u8], requests: usize) -> io::Result<()> {
         self.await_replies()?;
-        self.unanswered = requests;
+        self.unanswered_count = requests;
         self.stream.get_mut().write_all(bytes)
     }
 
     /// Reads all outstanding replies, and fails on an error reply. Every key exists, so a nil reply is an error too.
     fn await_replies(&mut self) -> io::Result<()> {
-        for _ in 0..std::mem::take(&mut self.unanswered) {
+        for _ in 0..std::mem::take(&mut self.unanswered_count) {
             self.last_reply_line.clear();
             self.stream.read_line(&mut self.last_reply_line)?;
             let line = self.last_reply_line.trim_ascii_end();
@@ -191,7 +191,7 @@ mod tests {
         let probe = |replies| {
             with_mock_server(replies, |mut client| {
                 let connection = &mut client.0[0][0];
-                connection.probe("a", 2, Instant::now()).unwrap()
+                connection.time_convergence("a", 2, Instant::now()).unwrap()
             })
         };
         assert!(probe("+OK\r\n:2\r\n").is_some());

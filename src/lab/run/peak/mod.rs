@@ -40,7 +40,7 @@ struct LoadResult {
     writes: usize,
     duration: Duration,
     /// When the last reply to the load arrived.
-    ended: Instant,
+    ended_at: Instant,
     /// How long the probes took to reach all replicas.
     convergence_ms: Summary,
 }
@@ -66,10 +66,10 @@ fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Resu
         return Err("the keys did not reach all replicas before the load: lower --keys".to_owned());
     }
     let before = Reading::take(nodes.process_ids());
-    let LoadResult { reads, writes, duration, ended, convergence_ms } =
+    let LoadResult { reads, writes, duration, ended_at, convergence_ms } =
         apply_load(&addresses, routes, setup, load)?;
     // Replication that lags behind the load is part of its cost, so read the CPU times only after it has finished.
-    let replicas_equal = nodes.await_agreement(ended + load.deadline)?;
+    let replicas_equal = nodes.await_agreement(ended_at + load.deadline)?;
     let cpu = Reading::take(nodes.process_ids()).zip(before);
     let busiest_thread_seconds = cpu.as_ref().and_then(|(now, before)| now.busiest_seconds(before));
     let (operations, seconds) = ((reads + writes) as f64, duration.as_secs_f64());
@@ -94,7 +94,7 @@ fn apply_load(
     setup: Setup,
     load: &Load,
 ) -> Result<LoadResult, String> {
-    let sequence = load.sequence(routes, setup.workload);
+    let sequence = load.load_pipelines(routes, setup.workload);
     let other_replicas = setup.layout.replicas - 1;
     let threads = CLIENT_THREADS.into_iter().find(|count| 2 * count <= cores()).unwrap_or(1);
     // The connections from one client thread to each node. Their total is rounded up, so that each of a node's threads
@@ -123,19 +123,19 @@ fn apply_load(
                 thread::sleep(due.saturating_duration_since(Instant::now()));
                 scope.spawn(move || {
                     connection
-                        .probe(&key, other_replicas, end + load.deadline)
+                        .time_convergence(&key, other_replicas, end + load.deadline)
                         .map_err(describe_error(node))
                 })
             },
         ));
-        let (counts, ended) = (join(clients)?, Instant::now());
+        let (counts, ended_at) = (join(clients)?, Instant::now());
         let times = join(probes)?;
         let unconfirmed = times.iter().filter(|time| time.is_none()).count();
         Ok(LoadResult {
             reads: counts.iter().map(|(reads, _)| reads).sum(),
             writes: counts.iter().map(|(_, writes)| writes).sum(),
-            duration: ended - start,
-            ended,
+            duration: ended_at - start,
+            ended_at,
             convergence_ms: Samples::new(times.into_iter().flatten().collect(), unconfirmed)
                 .summary(),
         })

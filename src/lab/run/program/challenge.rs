@@ -52,7 +52,7 @@ pub(super) async fn run(
     requests.network.start_load(&profile);
     let mut clients = Clients { requests, history: History::default() };
     clients.apply_load(challenge, fastrand::Rng::with_seed(seed)).await?;
-    clients.wait_until(challenge.load + challenge.recovery).await?;
+    clients.wait_until(challenge.load_duration + challenge.pause_before_final_read).await?;
     (0..challenge.nodes).for_each(|node| clients.read(Operation::FinalRead, node));
     while clients.requests.pending().next().is_some() {
         clients.handle_next_reply(Duration::MAX).await?;
@@ -71,34 +71,34 @@ impl Clients<'_> {
         challenge: &Challenge,
         mut rng: fastrand::Rng,
     ) -> Result<(), Failure> {
-        let mut due = Duration::ZERO;
-        while due < challenge.load {
-            self.wait_until(due).await?;
+        let mut next_due_at = Duration::ZERO;
+        while next_due_at < challenge.load_duration {
+            self.wait_until(next_due_at).await?;
             let is_idle =
                 |node: &usize| self.requests.pending().all(|request| request.node != *node);
             let idle_nodes: Vec<_> = (0..challenge.nodes).filter(is_idle).collect();
             let Some(node) = rng.choice(idle_nodes) else {
                 // All clients are busy. Wait for a reply, and continue the schedule from then.
-                self.handle_next_reply(challenge.load).await?;
-                due = self.requests.network.now();
+                self.handle_next_reply(challenge.load_duration).await?;
+                next_due_at = self.requests.network.now();
                 continue;
             };
             if rng.bool() {
                 // This counts the broadcast, and returns the next unused value.
-                let value = self.history.broadcast();
+                let value = self.history.record_broadcast();
                 let body = json!({ "message": value });
                 self.requests.send(Operation::Broadcast(value), "broadcast", node, body);
             } else {
                 self.read(Operation::Read, node);
             }
             // The gaps are uniform from zero to twice their mean, which is 1 / rate.
-            due += Duration::from_secs_f64(2.0 * rng.f64() / f64::from(challenge.rate));
+            next_due_at += Duration::from_secs_f64(2.0 * rng.f64() / f64::from(challenge.rate));
         }
         Ok(())
     }
 
     fn read(&mut self, operation: Operation, node: usize) {
-        self.history.read();
+        self.history.record_read_request();
         self.requests.send(operation, "read", node, json!({}));
     }
 
@@ -122,15 +122,20 @@ impl Clients<'_> {
             (_, None) if is_final => return Err(self.requests.timeout_failure(&request)),
             (_, None) => {}
             (Operation::Broadcast(value), Some(reply)) => {
-                request.check(&reply)?;
-                self.history.acknowledged(value, now);
+                request.check_reply_type(&reply)?;
+                self.history.record_ack(value, now);
             }
             (_, Some(reply)) => {
                 let number_or_text = |value: &Value| {
                     write_number(value).ok_or_else(|| excerpt(value.to_string().as_bytes()))
                 };
-                let values = request.values(&reply)?.iter().map(number_or_text);
-                self.history.record_read_reply(request.node, (request.sent, now), values, is_final);
+                let values = request.values_in_reply(&reply)?.iter().map(number_or_text);
+                self.history.record_read_reply(
+                    request.node,
+                    (request.sent_at, now),
+                    values,
+                    is_final,
+                );
             }
         }
         Ok(())

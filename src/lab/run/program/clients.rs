@@ -38,9 +38,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The minimum gap between two writes doubles after each overload pause, within these bounds, and shrinks with each
 /// write that needed no pause.
-const SPACING_MIN: Duration = Duration::from_millis(20);
-const SPACING_MAX: Duration = Duration::from_millis(500);
-const SPACING_DECAY: f64 = 0.95;
+const WRITE_SPACING_MIN: Duration = Duration::from_millis(20);
+const WRITE_SPACING_MAX: Duration = Duration::from_millis(500);
+const WRITE_SPACING_DECAY: f64 = 0.95;
 
 /// The pause between two polls of a node is at least this many times its last response time.
 const POLL_PAUSE_FACTOR: u32 = 3;
@@ -64,9 +64,9 @@ enum Purpose {
 struct Polling {
     is_in_flight: bool,
     /// When the next poll is due.
-    next_due: Duration,
+    next_due_at: Duration,
     /// When the last successful poll was sent.
-    last_success_sent: Duration,
+    last_success_sent_at: Duration,
     /// The time since which all polls have returned errors.
     failing_since: Option<Duration>,
 }
@@ -80,7 +80,7 @@ pub(super) struct Clients<'a> {
     /// By node number.
     polling: Vec<Polling>,
     /// By how much the load is behind its plan, because it has waited for overloaded nodes.
-    paused: Duration,
+    load_delay: Duration,
 }
 
 impl<'a> Clients<'a> {
@@ -100,7 +100,7 @@ impl<'a> Clients<'a> {
             requests: Requests::set_up(network, graph.as_ref(), timeout, REMEDY).await?,
             readings: Readings::new(nodes, &plan),
             polling: vec![Polling::default(); nodes],
-            paused: Duration::ZERO,
+            load_delay: Duration::ZERO,
         };
         let meter = LoadMeter::start();
         clients.requests.network.start_load(&point.configuration.profile);
@@ -108,12 +108,12 @@ impl<'a> Clients<'a> {
         let (end, cpu_load) = (clients.now(), meter.read());
         let costs = Costs { seconds: end.as_secs_f64(), ..clients.requests.network.costs };
         // A node may have dropped a value since it was last polled, so poll each node once more after the end.
-        while clients.polling.iter().any(|polling| polling.last_success_sent < end)
+        while clients.polling.iter().any(|polling| polling.last_success_sent_at < end)
             || clients.awaits_acks()
         {
             clients
                 .handle_next_reply(Duration::MAX, |clients, node| {
-                    clients.polling[node].last_success_sent < end
+                    clients.polling[node].last_success_sent_at < end
                 })
                 .await?;
         }
@@ -123,11 +123,11 @@ impl<'a> Clients<'a> {
         if graph.is_some_and(|graph| !clients.requests.network.respects_topology(&graph)) {
             (run.detail.measures.hops_p50_ms, run.detail.measures.hops_max_ms) = (None, None);
         }
-        if !clients.paused.is_zero() {
+        if !clients.load_delay.is_zero() {
             run.detail.findings.push(format!(
                 "in run {}, its nodes were overloaded, and the load waited {:.2} s for them; lower --rate or --nodes",
                 run_index + 1,
-                clients.paused.as_secs_f64()
+                clients.load_delay.as_secs_f64()
             ));
         }
         Ok(run)
@@ -140,24 +140,25 @@ impl<'a> Clients<'a> {
     /// Issues the writes, and waits until all nodes have them or the deadline has passed.
     async fn apply_load(&mut self, plan: &[PlannedWrite]) -> Result<(), Failure> {
         let is_behind = |clients: &Self, node| clients.readings.is_behind(node);
-        // `spacing` is the minimum gap between two writes, and `last_write` the time at which the previous one was due
+        // `spacing` is the minimum gap between two writes, and `last_write_at` the time at which the previous one was due
         // or, after a pause, issued.
-        let (mut spacing, mut last_write) = (Duration::ZERO, Duration::ZERO);
+        let (mut spacing, mut last_write_at) = (Duration::ZERO, Duration::ZERO);
         for write in plan {
-            let due = (write.at + self.paused).max(last_write + spacing);
-            while self.now() < due {
-                self.handle_next_reply(due, is_behind).await?;
+            let due_at = (write.at + self.load_delay).max(last_write_at + spacing);
+            while self.now() < due_at {
+                self.handle_next_reply(due_at, is_behind).await?;
             }
             let now = self.now();
-            if self.was_overloaded_at(now) {
-                while self.was_overloaded_at(now) {
+            if self.has_read_overdue_since(now) {
+                while self.has_read_overdue_since(now) {
                     self.handle_next_reply(self.now() + READ_WAIT_MAX, is_behind).await?;
                 }
-                (spacing, last_write) = ((2 * spacing).clamp(SPACING_MIN, SPACING_MAX), self.now());
+                (spacing, last_write_at) =
+                    ((2 * spacing).clamp(WRITE_SPACING_MIN, WRITE_SPACING_MAX), self.now());
             } else {
-                (spacing, last_write) = (spacing.mul_f64(SPACING_DECAY), due);
+                (spacing, last_write_at) = (spacing.mul_f64(WRITE_SPACING_DECAY), due_at);
             }
-            self.paused = last_write - write.at;
+            self.load_delay = last_write_at - write.at;
             self.readings.record_issue(write, self.now());
             let body = json!({ "message": write.index });
             self.requests.send(Purpose::Broadcast(write.index), "broadcast", write.node, body);
@@ -173,9 +174,9 @@ impl<'a> Clients<'a> {
 
     /// Whether a read that was already overdue at `time` is still unanswered, at a node that is not stuck. Reads that
     /// became overdue later do not count, or a steady stream of slow reads could pause the load for ever.
-    fn was_overloaded_at(&self, time: Duration) -> bool {
+    fn has_read_overdue_since(&self, time: Duration) -> bool {
         let mut overdue =
-            self.requests.pending().take_while(|request| request.sent + READ_WAIT_MAX < time);
+            self.requests.pending().take_while(|request| request.sent_at + READ_WAIT_MAX < time);
         overdue.any(|request| {
             request.kind == "read" && self.requests.network.silent_for(request.node) < SILENCE_MAX
         })
@@ -192,18 +193,18 @@ impl<'a> Clients<'a> {
         until: Duration,
         needs_poll: impl Fn(&Self, usize) -> bool,
     ) -> Result<(), Failure> {
-        let (now, mut wake) = (self.now(), until);
+        let (now, mut wake_at) = (self.now(), until);
         for node in 0..self.polling.len() {
             match self.polling[node] {
                 polling if polling.is_in_flight || !needs_poll(self, node) => {}
-                polling if polling.next_due > now => wake = wake.min(polling.next_due),
+                polling if polling.next_due_at > now => wake_at = wake_at.min(polling.next_due_at),
                 _ => {
                     self.polling[node].is_in_flight = true;
                     self.requests.send(Purpose::Poll, "read", node, json!({}));
                 }
             }
         }
-        match self.requests.next_completed(wake).await? {
+        match self.requests.next_completed(wake_at).await? {
             Some((request, Some(reply))) => return self.on_reply(&request, &reply),
             // A node may leave a broadcast unanswered, as in a partition, but must answer every read.
             Some((Request { purpose: Purpose::Broadcast(write), .. }, None)) => {
@@ -217,14 +218,14 @@ impl<'a> Clients<'a> {
 
     fn on_reply(&mut self, request: &Request<Purpose>, reply: &Value) -> Result<(), Failure> {
         let (now, nodes, is_error) = (self.now(), self.polling.len(), is_error(reply));
-        let &Request { purpose, node, sent, .. } = request;
+        let &Request { purpose, node, sent_at, .. } = request;
         let polling = &mut self.polling[node];
         match purpose {
             Purpose::Broadcast(write) if is_error => {
                 self.readings.record_failure(write, &excerpt(reply.to_string().as_bytes()));
             }
             Purpose::Broadcast(write) => {
-                request.check(reply)?;
+                request.check_reply_type(reply)?;
                 self.readings.record_ack(write, now);
                 let is_followed_by_read = nodes > 1
                     && write.is_multiple_of(self.point.config.writes.div_ceil(READS_AFTER_ACK));
@@ -236,23 +237,25 @@ impl<'a> Clients<'a> {
             }
             Purpose::ReadAfterAck(_) if is_error => {}
             Purpose::ReadAfterAck(write) => {
-                self.readings.record_read_after_ack(write, request.values(reply)?)
+                self.readings.record_read_after_ack(write, request.values_in_reply(reply)?)
             }
-            // Retry a poll that gets an error, until the errors have lasted for the timeout. After that, `values` in
+            // Retry a poll that gets an error, until the errors have lasted for the timeout. After that, `values_in_reply` in
             // the next arm fails the run.
             Purpose::Poll
                 if is_error
                     && now < *polling.failing_since.get_or_insert(now) + self.requests.timeout =>
             {
-                (polling.is_in_flight, polling.next_due) = (false, now + POLL_PAUSE * nodes as u32);
+                (polling.is_in_flight, polling.next_due_at) =
+                    (false, now + POLL_PAUSE * nodes as u32);
             }
             Purpose::Poll => {
-                let values = request.values(reply)?;
-                self.readings.record_poll(node, values, sent, now);
+                let values = request.values_in_reply(reply)?;
+                self.readings.record_poll(node, values, sent_at, now);
                 let pause =
                     (POLL_PAUSE + POLL_PAUSE_PER_VALUE * values.len() as u32) * nodes as u32;
-                let next_due = now + pause.max((now - sent) * POLL_PAUSE_FACTOR);
-                *polling = Polling { next_due, last_success_sent: sent, ..Polling::default() };
+                let next_due_at = now + pause.max((now - sent_at) * POLL_PAUSE_FACTOR);
+                *polling =
+                    Polling { next_due_at, last_success_sent_at: sent_at, ..Polling::default() };
             }
         }
         Ok(())

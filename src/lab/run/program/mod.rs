@@ -54,8 +54,8 @@ pub(crate) async fn grade(
     let mut grade =
         Grade::of(challenge, program, run_challenge_once(program, challenge, topology, seed).await);
     // The run with partitions takes place only if the first run finished, and so has figures.
-    if let Some(second) = challenge.second_run().filter(|_| grade.figures.is_some()) {
-        grade.add_partitions(run_challenge_once(program, &second, topology, seed).await);
+    if let Some(second) = challenge.run_with_partitions().filter(|_| grade.figures.is_some()) {
+        grade.add_run_with_partitions(run_challenge_once(program, &second, topology, seed).await);
     }
     grade
 }
@@ -67,7 +67,7 @@ async fn run_challenge_once(
     topology: Topology,
     seed: u64,
 ) -> Result<History, String> {
-    let operations = challenge.rate as usize * challenge.load.as_secs() as usize;
+    let operations = challenge.rate as usize * challenge.load_duration.as_secs() as usize;
     let mut processes = start_processes(program, challenge.nodes, operations)?;
     let network = Network::new(&mut processes, challenge.nodes, seed);
     match challenge::run(challenge, topology, seed, network).await {
@@ -100,8 +100,13 @@ mod tests {
         let example = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/gossip_node.py");
         let grade = |name: &str, load| {
             let (load, recovery) = (Duration::from_secs(load), Duration::from_secs(2));
-            let challenge =
-                Challenge { load, recovery, nodes: 5, rate: 40, ..name.parse().unwrap() };
+            let challenge = Challenge {
+                load_duration: load,
+                pause_before_final_read: recovery,
+                nodes: 5,
+                rate: 40,
+                ..name.parse().unwrap()
+            };
             block_on(grade(example, &challenge, Topology::Line, 1))
         };
         // The second run of 3e has partitions, and the example never resends what they drop.
@@ -123,7 +128,11 @@ mod tests {
     fn a_malformed_or_misaddressed_reply_fails_a_challenge() {
         let folder = tempfile::tempdir().unwrap();
         let (file, time) = (folder.path().join("node.py"), Duration::from_secs(1));
-        let challenge = Challenge { load: time, recovery: time, .."3a".parse().unwrap() };
+        let challenge = Challenge {
+            load_duration: time,
+            pause_before_final_read: time,
+            .."3a".parse().unwrap()
+        };
         for (old, new, reason) in [
             ("\"src\": self.name, ", "", "has no src"),
             ("send(sender, reply)", "send('c9', reply)", "went to c9"),

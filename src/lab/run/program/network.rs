@@ -50,11 +50,11 @@ pub(super) struct Reply {
     pub(super) body: Value,
 }
 
-/// The network between the nodes' processes and their clients. Times count from `start`.
+/// The network between the nodes' processes and their clients. Times count from `started_at`.
 pub(super) struct Network<'a> {
     processes: &'a mut Processes,
     nodes: usize,
-    start: Instant,
+    started_at: Instant,
     /// The link of each ordered pair, at index `sender * nodes + receiver`. Empty until the load begins.
     links: Vec<LinkState>,
     /// The limiter of each node's total send rate, if the profile has one.
@@ -73,7 +73,7 @@ pub(super) struct Network<'a> {
     /// The number of messages between nodes, and the bytes of their bodies. `start_load` resets both.
     pub(super) costs: Costs,
     /// The (sender, receiver) of all messages between nodes, including those before the load.
-    pairs: BTreeSet<(usize, usize)>,
+    used_pairs: BTreeSet<(usize, usize)>,
     /// Whether each line is also checked against Maelstrom's stricter rules.
     pub(super) checks_like_maelstrom: bool,
     /// What is wrong with the first line that Maelstrom would reject.
@@ -85,7 +85,7 @@ impl<'a> Network<'a> {
         Self {
             processes,
             nodes,
-            start: Instant::now(),
+            started_at: Instant::now(),
             links: Vec::new(),
             uplinks: Vec::new(),
             bottlenecks: SharedBottlenecks::default(),
@@ -96,7 +96,7 @@ impl<'a> Network<'a> {
             lines_read: 0,
             replies_left: STRAY_REPLIES_MAX,
             costs: Costs::default(),
-            pairs: BTreeSet::new(),
+            used_pairs: BTreeSet::new(),
             checks_like_maelstrom: false,
             first_rejected_line: None,
         }
@@ -108,14 +108,14 @@ impl<'a> Network<'a> {
         let link =
             |index: usize| LinkState::new(profile.link(index / self.nodes, index % self.nodes));
         self.links = (0..self.nodes * self.nodes).map(link).collect();
-        self.uplinks = (0..self.nodes).map(|node| profile.port(node)).collect();
+        self.uplinks = (0..self.nodes).map(|node| profile.uplink_limiter(node)).collect();
         self.bottlenecks = SharedBottlenecks::of(profile);
-        self.start = Instant::now();
+        self.started_at = Instant::now();
         self.costs = Costs::default();
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.start.elapsed()
+        self.started_at.elapsed()
     }
 
     pub(super) fn nodes(&self) -> usize {
@@ -129,11 +129,11 @@ impl<'a> Network<'a> {
 
     /// Whether the nodes have sent messages to their neighbours only.
     pub(super) fn respects_topology(&self, graph: &Graph) -> bool {
-        self.pairs.iter().all(|(from, to)| from == to || graph.neighbours(*from).contains(to))
+        self.used_pairs.iter().all(|(from, to)| from == to || graph.neighbours(*from).contains(to))
     }
 
     /// Sends a node a request of its client, and returns the `msg_id`.
-    pub(super) fn request(&mut self, node: usize, mut body: Value) -> u64 {
+    pub(super) fn send_request(&mut self, node: usize, mut body: Value) -> u64 {
         // The `msg_id` is the id that `format_line` is about to give the message.
         body["msg_id"] = (self.last_id + 1).into();
         let line = self.format_line(format_args!("\"c{}\"", node + 1), node, body);
@@ -146,9 +146,9 @@ impl<'a> Network<'a> {
     pub(super) async fn next_reply(&mut self, until: Duration) -> Result<Option<Reply>, Failure> {
         loop {
             self.deliver_due();
-            let wake = self.in_flight.keys().next().map_or(until, |(due, _)| until.min(*due));
+            let wake_at = self.in_flight.keys().next().map_or(until, |(due, _)| until.min(*due));
             let timer = async {
-                Timer::at(self.start + wake).await;
+                Timer::at(self.started_at + wake_at).await;
                 None
             };
             let line = future::or(async { Some(self.processes.next_line().await) }, timer).await;
@@ -198,9 +198,9 @@ impl<'a> Network<'a> {
             return Ok(None);
         }
         let malformed = |error: serde_json::Error| {
-            let why = excerpt(error.to_string().replace("line 1 ", "").as_bytes());
+            let reason = excerpt(error.to_string().replace("line 1 ", "").as_bytes());
             format!(
-                "printed a line that is no message ({why}). Print one JSON object per line, and log to standard error"
+                "printed a line that is no message ({reason}). Print one JSON object per line, and log to standard error"
             )
         };
         let Envelope { src, dest, body } = serde_json::from_slice(line).map_err(malformed)?;
@@ -223,7 +223,7 @@ impl<'a> Network<'a> {
         };
         let src = src.ok_or("sent a message without src. Use the node_id of init")?;
         let (now, bytes) = (self.now(), body.get().len());
-        self.pairs.insert((from, to));
+        self.used_pairs.insert((from, to));
         self.costs.messages += 1;
         self.costs.bytes += bytes as u64;
         // A message arrives at once if there is no link: before the load begins, and from a node to itself.

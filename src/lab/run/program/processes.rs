@@ -48,7 +48,7 @@ type OutputStreams = SelectAll<stream::Boxed<(usize, Vec<u8>)>>;
 pub(super) struct Processes {
     // Declared first and so dropped first: the processes are killed before they see their pipes close.
     _group: ProcessGroup,
-    all: Vec<Process>,
+    by_node: Vec<Process>,
     /// The lines of standard output. Each ends with its newline, unless it was cut off at `line_bytes_max` or the
     /// output ended within it. An item without any bytes means that a node's output has ended.
     lines: OutputStreams,
@@ -75,7 +75,7 @@ struct Process {
 impl Processes {
     /// Runs `command` in a shell, once for each node. A node fails if a line of its output reaches `line_bytes_max`.
     pub(super) fn start(command: &str, nodes: usize, line_bytes_max: usize) -> io::Result<Self> {
-        let (group, mut all) = (ProcessGroup::new()?, Vec::new());
+        let (group, mut by_node) = (ProcessGroup::new()?, Vec::new());
         let (mut lines, mut logs) = (OutputStreams::new(), OutputStreams::new());
         for node in 0..nodes {
             let mut shell = Command::from(group.shell(command));
@@ -91,7 +91,7 @@ impl Processes {
             ));
             logs.push(chunks_of(node, child.stderr.take().expect("a pipe")));
             let input = child.stdin.take().expect("a pipe");
-            all.push(Process {
+            by_node.push(Process {
                 child,
                 input,
                 unwritten: VecDeque::new(),
@@ -102,34 +102,34 @@ impl Processes {
                 last_line_at: Instant::now(),
             });
         }
-        Ok(Self { _group: group, all, lines, logs, line_bytes_max })
+        Ok(Self { _group: group, by_node, lines, logs, line_bytes_max })
     }
 
     /// Queues a line. [`Self::next_line`] writes it.
     pub(super) fn send(&mut self, node: usize, line: &str) {
-        self.all[node].unwritten.extend(line.as_bytes());
+        self.by_node[node].unwritten.extend(line.as_bytes());
     }
 
     /// Returns the bytes of input that wait to be written to the nodes.
     pub(super) fn queued_bytes(&self) -> usize {
-        self.all.iter().map(|it| it.unwritten.len()).sum()
+        self.by_node.iter().map(|it| it.unwritten.len()).sum()
     }
 
     /// For how long the node has printed no line.
     pub(super) fn silent_for(&self, node: usize) -> Duration {
-        self.all[node].last_line_at.elapsed()
+        self.by_node[node].last_line_at.elapsed()
     }
 
     /// The node that has printed the most lines.
     pub(super) fn most_verbose_node(&self) -> usize {
-        (0..self.all.len()).max_by_key(|node| self.all[*node].line_count).unwrap_or(0)
+        (0..self.by_node.len()).max_by_key(|node| self.by_node[*node].line_count).unwrap_or(0)
     }
 
     /// Returns the next line of any node, with that node's number. While it waits, it writes queued input and reads the
     /// standard errors. Dropping the future loses nothing.
     pub(super) async fn next_line(&mut self) -> Result<(usize, Vec<u8>), Failure> {
         let next = poll_fn(|context| {
-            self.all.iter_mut().for_each(|process| process.write_input(context));
+            self.by_node.iter_mut().for_each(|process| process.write_input(context));
             self.read_log(context);
             self.lines.poll_next(context)
         });
@@ -140,10 +140,10 @@ impl Processes {
                 problem: "ended early. A node must run until its input ends".to_owned(),
             });
         }
-        self.all[node].line_count += 1;
-        self.all[node].last_line_at = Instant::now();
+        self.by_node[node].line_count += 1;
+        self.by_node[node].last_line_at = Instant::now();
         // Keep one byte more than is shown, so that `excerpt` can tell that the line was longer.
-        line[..line.len().min(SHOWN_BYTES_MAX + 1)].clone_into(&mut self.all[node].last_line);
+        line[..line.len().min(SHOWN_BYTES_MAX + 1)].clone_into(&mut self.by_node[node].last_line);
         if line.len() >= self.line_bytes_max {
             let problem = format!(
                 "printed a line of over {} bytes. End each message with a newline",
@@ -157,7 +157,7 @@ impl Processes {
     /// Reads at most one chunk of standard error, so that a node that logs endlessly blocks nothing else.
     fn read_log(&mut self, context: &mut Context<'_>) {
         if let Poll::Ready(Some((node, chunk))) = self.logs.poll_next(context) {
-            let log = &mut self.all[node].log;
+            let log = &mut self.by_node[node].log;
             log.extend(chunk);
             log.drain(..log.len().saturating_sub(LOG_BYTES_MAX));
             context.waker().wake_by_ref();
@@ -171,7 +171,8 @@ impl Processes {
             Poll::Pending
         });
         future::or(Timer::after(EXIT_GRACE), keep_reading_logs).await;
-        let Process { child, log, line_count, last_line, partial_line, .. } = &mut self.all[node];
+        let Process { child, log, line_count, last_line, partial_line, .. } =
+            &mut self.by_node[node];
         let mut text = vec![format!("n{node} {problem}.")];
         text.extend(
             child.try_status().ok().flatten().map(|status| format!("It ended with {status}.")),

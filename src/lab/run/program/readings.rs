@@ -20,13 +20,13 @@ use crate::lab::run::outside::PLACEHOLDER_STAMP;
 use crate::text::counted;
 
 /// The most nodes that one message about a problem names.
-const NAMED_MAX: usize = 15;
+const LISTED_NODES_MAX: usize = 15;
 
 /// The observations of one run. Times count from the start of the load.
 pub(super) struct Readings {
     recorder: Recorder,
     /// When and at which node each write so far was issued, by write number.
-    issued: Vec<(Duration, usize)>,
+    issued_writes: Vec<(Duration, usize)>,
     nodes: Vec<NodeReadings>,
     /// For each arrival, the time since the previous poll or the write's issue, which bounds the measurement error.
     timing_errors: Vec<Duration>,
@@ -40,13 +40,13 @@ pub(super) struct Readings {
 #[derive(Clone, Default)]
 struct NodeReadings {
     /// When its last answered poll was sent.
-    last_poll_sent: Duration,
+    last_poll_sent_at: Duration,
     /// By write number, whether that poll returned the write.
     in_last_poll: Vec<bool>,
     /// By write number, whether any poll has returned the write.
     ever_seen: Vec<bool>,
     /// The first invented value that the node returned.
-    invented: Option<String>,
+    first_invented_value: Option<String>,
 }
 
 impl Readings {
@@ -58,7 +58,7 @@ impl Readings {
         };
         Self {
             recorder: Recorder::new(nodes, plan),
-            issued: Vec::new(),
+            issued_writes: Vec::new(),
             nodes: vec![node; nodes],
             timing_errors: Vec::new(),
             reads_after_ack: Vec::new(),
@@ -68,7 +68,7 @@ impl Readings {
 
     pub(super) fn record_issue(&mut self, write: &PlannedWrite, now: Duration) {
         self.recorder.issued(write.index, now);
-        self.issued.push((now, write.node));
+        self.issued_writes.push((now, write.node));
     }
 
     pub(super) fn record_ack(&self, write: usize, now: Duration) {
@@ -77,7 +77,7 @@ impl Readings {
 
     /// Records that a broadcast got `reply` instead of an acknowledgement.
     pub(super) fn record_failure(&mut self, write: usize, reply: &str) {
-        let (_, node) = self.issued[write];
+        let (_, node) = self.issued_writes[write];
         self.first_failure
             .get_or_insert_with(|| format!("the broadcast of {write} at n{node} got {reply}"));
     }
@@ -88,44 +88,49 @@ impl Readings {
         self.reads_after_ack.push(Read { after: Duration::ZERO, stale });
     }
 
-    /// Records that a poll of a node, which was `sent` earlier, has returned `values`. A write arrives when a poll
+    /// Records that a poll of a node, which was `sent_at` earlier, has returned `values`. A write arrives when a poll
     /// first returns it.
     pub(super) fn record_poll(
         &mut self,
         node_index: usize,
         values: &[Value],
-        sent: Duration,
+        sent_at: Duration,
         now: Duration,
     ) {
         let node = &mut self.nodes[node_index];
         node.in_last_poll.fill(false);
         for value in values {
-            let Some(write) = write_number(value).filter(|it| *it < self.issued.len()) else {
-                node.invented.get_or_insert_with(|| excerpt(value.to_string().as_bytes()));
+            let Some(write) = write_number(value).filter(|it| *it < self.issued_writes.len())
+            else {
+                node.first_invented_value
+                    .get_or_insert_with(|| excerpt(value.to_string().as_bytes()));
                 continue;
             };
             node.in_last_poll[write] = true;
             let is_new = !std::mem::replace(&mut node.ever_seen[write], true);
             if is_new {
                 self.recorder.seen(node_index, write, PLACEHOLDER_STAMP, now);
-                let (issued_at, _) = self.issued[write];
-                self.timing_errors.push(now - node.last_poll_sent.max(issued_at));
+                let (issued_at, _) = self.issued_writes[write];
+                self.timing_errors.push(now - node.last_poll_sent_at.max(issued_at));
             }
         }
-        node.last_poll_sent = sent;
+        node.last_poll_sent_at = sent_at;
     }
 
     /// Whether the node's last poll lacked a write that has been issued by now.
     pub(super) fn is_behind(&self, node: usize) -> bool {
-        self.nodes[node].in_last_poll[..self.issued.len()].iter().rev().any(|is_held| !is_held)
+        self.nodes[node].in_last_poll[..self.issued_writes.len()]
+            .iter()
+            .rev()
+            .any(|is_held| !is_held)
     }
 
     /// Returns the acknowledged writes that some node's last poll lacked, the latest first.
     pub(super) fn missing_writes(&self) -> impl Iterator<Item = usize> {
-        (0..self.issued.len()).rev().filter(|write| {
+        (0..self.issued_writes.len()).rev().filter(|write| {
             let is_lacking = self.nodes.iter().any(|node| !node.in_last_poll[*write]);
             // Only an acknowledged write has a stamp.
-            is_lacking && self.recorder.stamp(*write).is_some()
+            is_lacking && self.recorder.acked_stamp(*write).is_some()
         })
     }
 
@@ -145,7 +150,7 @@ impl Readings {
         let problem_messages = self.problem_messages();
         let observed = Observed {
             final_states: self.nodes.iter().map(final_state).collect(),
-            peers: (0..self.nodes.len()).map(|it| format!("n{it}")).collect(),
+            node_names: (0..self.nodes.len()).map(|it| format!("n{it}")).collect(),
             reads: self.reads_after_ack,
             costs,
             ..Observed::default()
@@ -156,7 +161,8 @@ impl Readings {
             .iter()
             .map(|message| format!("in run {}, {message}", run_index + 1))
             .collect();
-        run.result.diverged = self.nodes.iter().filter(|it| it.invented.is_some()).count();
+        run.result.diverged =
+            self.nodes.iter().filter(|it| it.first_invented_value.is_some()).count();
         if run.result.diverged > 0 {
             run.result.verdict = run.result.verdict.max(Verdict::Diverged);
         }
@@ -166,7 +172,7 @@ impl Readings {
     /// Returns a message for each kind of problem that occurred: lost values, invented values and failed broadcasts.
     fn problem_messages(&self) -> Vec<String> {
         let lost = self.missing_writes().last().map(|write| {
-        let (at, writer) = self.issued[write];
+        let (at, writer) = self.issued_writes[write];
         let values = counted(self.missing_writes().count(), "value");
         let lacking = self.node_names(|node| !node.in_last_poll[write]);
         format!(
@@ -175,20 +181,20 @@ impl Readings {
         at.as_secs_f64()
         )
         });
-        let invented = self.nodes.iter().find_map(|node| node.invented.as_ref()).map(|value| {
-        let inventors = self.node_names(|node| node.invented.as_ref() == Some(value));
+        let invented = self.nodes.iter().find_map(|node| node.first_invented_value.as_ref()).map(|value| {
+        let inventors = self.node_names(|node| node.first_invented_value.as_ref() == Some(value));
         format!("it invented values; for example, {inventors} returned {value}, which had not been broadcast")
         });
         [lost, invented, self.first_failure.clone()].into_iter().flatten().collect()
     }
 
-    /// Lists the names of the nodes for which `is_named` is true.
-    fn node_names(&self, is_named: impl Fn(&NodeReadings) -> bool) -> String {
-        let nodes = self.nodes.iter().enumerate().filter(|(_, node)| is_named(node));
+    /// Lists the names of the nodes for which `is_listed` is true.
+    fn node_names(&self, is_listed: impl Fn(&NodeReadings) -> bool) -> String {
+        let nodes = self.nodes.iter().enumerate().filter(|(_, node)| is_listed(node));
         let names: Vec<_> = nodes.map(|(index, _)| format!("n{index}")).collect();
-        match names.len().saturating_sub(NAMED_MAX) {
+        match names.len().saturating_sub(LISTED_NODES_MAX) {
             0 => names.join(", "),
-            more => format!("{} and {more} more", names[..NAMED_MAX].join(", ")),
+            more => format!("{} and {more} more", names[..LISTED_NODES_MAX].join(", ")),
         }
     }
 }

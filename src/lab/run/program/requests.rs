@@ -20,7 +20,7 @@ pub(super) struct Request<T> {
     /// The message's `type`, such as `read`.
     pub(super) kind: &'static str,
     pub(super) node: usize,
-    pub(super) sent: Duration,
+    pub(super) sent_at: Duration,
 }
 
 /// The requests of all clients of a run.
@@ -33,7 +33,7 @@ pub(super) struct Requests<'a, T> {
     /// The unanswered requests by `msg_id`, and therefore oldest first.
     pending: BTreeMap<u64, Request<T>>,
     /// The kinds of request that some node has answered.
-    answered: BTreeSet<&'static str>,
+    answered_kinds: BTreeSet<&'static str>,
     /// For each kind of request, the latest complaint about a reply with a wrong address or a number that is no
     /// integer. Any entry fails a challenge.
     pub(super) errors: BTreeMap<&'static str, String>,
@@ -73,14 +73,14 @@ impl<'a, T> Requests<'a, T> {
     }
 
     fn new(network: Network<'a>, timeout: Duration, remedy: &'static str) -> Self {
-        let (pending, answered, errors, warnings) = Default::default();
-        Self { network, timeout, remedy, pending, answered, errors, warnings }
+        let (pending, answered_kinds, errors, warnings) = Default::default();
+        Self { network, timeout, remedy, pending, answered_kinds, errors, warnings }
     }
 
     pub(super) fn send(&mut self, purpose: T, kind: &'static str, node: usize, mut body: Value) {
         body["type"] = kind.into();
-        let id = self.network.request(node, body);
-        self.pending.insert(id, Request { purpose, kind, node, sent: self.network.now() });
+        let id = self.network.send_request(node, body);
+        self.pending.insert(id, Request { purpose, kind, node, sent_at: self.network.now() });
     }
 
     /// Returns the unanswered requests, oldest first.
@@ -96,7 +96,7 @@ impl<'a, T> Requests<'a, T> {
     ) -> Result<Option<(Request<T>, Option<Value>)>, Failure> {
         let now = self.network.now();
         // The oldest request times out first.
-        let expiry = self.pending().next().map_or(now, |it| it.sent) + self.timeout;
+        let expiry = self.pending().next().map_or(now, |it| it.sent_at) + self.timeout;
         if now >= expiry {
             return Ok(self.pending.pop_first().map(|(_, request)| (request, None)));
         }
@@ -123,7 +123,7 @@ impl<'a, T> Requests<'a, T> {
                 );
                 self.errors.insert(kind, error);
             }
-            self.answered.insert(kind);
+            self.answered_kinds.insert(kind);
             self.errors.extend(non_integer_error(kind, &reply).map(|error| (kind, error)));
             let warning =
                 unknown_fields_warning(kind, &reply).or_else(|| missing_values_warning(&reply));
@@ -136,20 +136,20 @@ impl<'a, T> Requests<'a, T> {
     /// and one that hangs.
     pub(super) fn timeout_failure(&self, &Request { kind, node, .. }: &Request<T>) -> Failure {
         let Self { network, timeout, remedy, .. } = self;
-        let late = format!("did not answer {kind} within {timeout:?}");
-        let problem = if !self.answered.contains(kind) {
+        let no_answer_phrase = format!("did not answer {kind} within {timeout:?}");
+        let problem = if !self.answered_kinds.contains(kind) {
             format!(
-                "{late}. Reply with in_reply_to and flush the output. If it is only slow, {remedy}"
+                "{no_answer_phrase}. Reply with in_reply_to and flush the output. If it is only slow, {remedy}"
             )
         } else if network.silent_for(node) < *timeout / 2 {
             format!(
-                "is overloaded: it still sends messages, but {late}. The nodes have sent each other {} messages. \
+                "is overloaded: it still sends messages, but {no_answer_phrase}. The nodes have sent each other {} messages. \
                  Pass on only what is new, or {remedy}",
                 network.costs.messages
             )
         } else {
             format!(
-                "{late}, and prints nothing. Either it hangs, or this machine is overloaded: {remedy}"
+                "{no_answer_phrase}, and prints nothing. Either it hangs, or this machine is overloaded: {remedy}"
             )
         };
         Failure { node, problem }
@@ -166,7 +166,7 @@ impl Requests<'_, ()> {
         (0..self.network.nodes()).for_each(|node| self.send((), kind, node, body(node)));
         while !self.pending.is_empty() {
             if let Some((request, reply)) = self.next_completed(Duration::MAX).await? {
-                request.check(&reply.ok_or_else(|| self.timeout_failure(&request))?)?;
+                request.check_reply_type(&reply.ok_or_else(|| self.timeout_failure(&request))?)?;
             }
         }
         Ok(())
@@ -175,7 +175,7 @@ impl Requests<'_, ()> {
 
 impl<T> Request<T> {
     /// Checks that the reply has the request's `_ok` type.
-    pub(super) fn check(&self, reply: &Value) -> Result<(), Failure> {
+    pub(super) fn check_reply_type(&self, reply: &Value) -> Result<(), Failure> {
         let expected = format!("{}_ok", self.kind);
         if reply["type"] == expected {
             return Ok(());
@@ -184,8 +184,8 @@ impl<T> Request<T> {
     }
 
     /// Returns the values in the reply to a read. Fails for any reply but a well-formed `read_ok`.
-    pub(super) fn values<'a>(&self, reply: &'a Value) -> Result<&'a [Value], Failure> {
-        self.check(reply)?;
+    pub(super) fn values_in_reply<'a>(&self, reply: &'a Value) -> Result<&'a [Value], Failure> {
+        self.check_reply_type(reply)?;
         match reply.get("messages") {
             Some(Value::Array(values)) => Ok(values),
             // Go prints an empty slice as null, or leaves it out, so both count as no values. But if the reply has a

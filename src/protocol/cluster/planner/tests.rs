@@ -147,16 +147,16 @@ fn a_changed_flag_switches_once_and_only_with_a_majority() {
     let mut table = formed_table(layout, 3);
     for (node, expected) in [(0, Mode::Eventual), (1, Mode::Strong)] {
         table.nodes.get_mut(&NodeId(node)).unwrap().flag = Some(Mode::Strong);
-        follow_flags(&mut table, &BTreeSet::new());
+        follow_consistency_flags(&mut table, &BTreeSet::new());
         assert_eq!(table.mode, expected);
     }
     assert!(table.switch_to(Mode::Eventual));
     settle(&mut table, layout);
-    follow_flags(&mut table, &BTreeSet::new());
+    follow_consistency_flags(&mut table, &BTreeSet::new());
     assert_eq!(table.mode, Mode::Eventual, "a later command wins over the flag");
     let mut restart = |node, flag| {
-        record_flag(&mut table, NodeId(node), flag, &BTreeSet::new());
-        follow_flags(&mut table, &BTreeSet::new());
+        record_consistency_flag(&mut table, NodeId(node), flag, &BTreeSet::new());
+        follow_consistency_flags(&mut table, &BTreeSet::new());
         table.mode
     };
     let strong = Some(Mode::Strong);
@@ -183,10 +183,10 @@ fn a_move_deletes_no_replica_of_a_shard_that_has_lost_one() {
         let nodes = [a, b, c, lost].map(|node| (node, Default::default())).into();
         let mut table = Table { nodes, shards: vec![shard.clone()], ..Table::default() };
         let layout = Layout::new(1, 3).unwrap();
-        keep_copies(&mut table, layout);
+        keep_copies_after_loss(&mut table, layout);
         assert_eq!(table.shards[0], shard);
         remove_departed(&mut table, &[lost].into(), LEVEL_22);
-        keep_copies(&mut table, layout);
+        keep_copies_after_loss(&mut table, layout);
         assert_eq!(table.shards[0].role(kept), Some(Role::Joining { replaces: None }));
     }
 }
@@ -232,10 +232,10 @@ fn a_switch_leaves_out_absent_nodes() {
     let absent: BTreeSet<_> = table.shards[0].nodes().collect();
     let up = table.nodes.keys().copied().filter(|node| !absent.contains(node)).collect();
     let before = table.clone();
-    leave_out(&mut table, &absent, &up);
+    leave_out_of_switch(&mut table, &absent, &up);
     assert_eq!(table, before);
     table.switch_to(Mode::Strong);
-    leave_out(&mut table, &absent, &up);
+    leave_out_of_switch(&mut table, &absent, &up);
     for (old, new) in before.shards.iter().zip(&table.shards) {
         let is_lost = old.nodes().all(|node| absent.contains(&node));
         assert!(new.nodes().eq(old.nodes().filter(|node| is_lost || up.contains(node))));

@@ -1,7 +1,7 @@
 //! Scenario tests of a single `Route` at node 0, whose shard has replicas on nodes `A` and `B`.
 //!
 //! A *call* is one encoded task, and the route sends calls in batches. Here a call is given as (client id, kind). Its
-//! *requester*, the tag that comes back with its outcome, is its index in the batch. So an entry of `out.replies` is
+//! *requester*, the tag that comes back with its outcome, is its index in the batch. So an entry of `out.outcomes` is
 //! (call index, outcome).
 //!
 //! A replica *declines* a batch if it executes none of it. A write is *in doubt* if a replica may have proposed it
@@ -23,13 +23,13 @@ const B: NodeId = NodeId(2);
 /// A route and its accumulated output.
 struct RouteHarness {
     route: Route<usize>,
-    out: Routed<usize>,
+    out: RouteOutput<usize>,
 }
 
 impl RouteHarness {
     fn new() -> Self {
         let route = Route::new(NodeId(0), ShardId(3), 7, &Transfers::default());
-        let mut harness = Self { route, out: Routed::default() };
+        let mut harness = Self { route, out: RouteOutput::default() };
         harness.place(&[A, B], &[A, B]);
         harness
     }
@@ -56,8 +56,10 @@ impl RouteHarness {
 
     /// Takes the only batch that the route has sent, with its receiver.
     fn take_sent(&mut self) -> (NodeId, Batch) {
-        match self.out.send.pop() {
-            Some(Outgoing { to, message: Message::Batch(batch) }) if self.out.send.is_empty() => {
+        match self.out.messages.pop() {
+            Some(Outgoing { to, message: Message::Batch(batch) })
+                if self.out.messages.is_empty() =>
+            {
                 (to, batch)
             }
             other => panic!("expected one batch, got {other:?}"),
@@ -73,7 +75,7 @@ fn a_declined_batch_goes_to_the_next_replica_and_its_old_id_is_ignored() {
     harness.route.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.out);
     assert_eq!((to, harness.take_sent().0), (A, B));
     harness.route.on_declined(NOW, to, first.id, Decline::Moved, &mut harness.out);
-    assert!(harness.out.send.is_empty() && harness.out.replies.is_empty());
+    assert!(harness.out.messages.is_empty() && harness.out.outcomes.is_empty());
 }
 
 /// Client 1's write may have been applied, so neither it nor the read before it is repeated. Client 2 only reads, so
@@ -86,7 +88,7 @@ fn after_a_lost_link_only_independent_reads_are_repeated() {
     harness.place(&[A, B], &[B]);
     harness.route.on_link_down(NOW, A, &mut harness.out);
     let unknown = Outcome::failed(Refusal::Unknown);
-    assert_eq!(harness.out.replies, [(0, unknown.clone()), (1, unknown)]);
+    assert_eq!(harness.out.outcomes, [(0, unknown.clone()), (1, unknown)]);
     let (to, batch) = harness.take_sent();
     assert_eq!((to, batch.calls.len()), (B, 1));
 }
@@ -121,9 +123,9 @@ fn a_shard_without_a_live_replica_is_an_error() {
     let mut harness = RouteHarness::new();
     harness.place(&[A, B], &[]);
     harness.submit(&[(1, CallKind::Read)]);
-    assert!(harness.route.is_searching() && harness.out.replies.is_empty());
+    assert!(harness.route.needs_early_tick() && harness.out.outcomes.is_empty());
     harness.route.tick(NOW + OUTAGE_TIMEOUT, &mut harness.out);
-    assert_eq!(harness.out.replies, [(0, Outcome::failed(Failure::ShardDown(ShardId(3))))]);
+    assert_eq!(harness.out.outcomes, [(0, Outcome::failed(Failure::ShardDown(ShardId(3))))]);
     assert_eq!(harness.route.pending_bytes, 0);
 }
 
@@ -131,7 +133,7 @@ fn a_shard_without_a_live_replica_is_an_error() {
 fn strong_harness() -> (RouteHarness, Batch) {
     let mut harness = RouteHarness::new();
     harness.route.epoch = Epoch(1);
-    harness.route.use_tickets(5, LEVEL_28);
+    harness.route.enable_tickets(5, LEVEL_28);
     harness.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
     let (_, batch) = harness.take_sent();
     (harness, batch)
@@ -153,7 +155,7 @@ fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
     let replies = vec![(0, DONE), (1, Reply::Waited(Refusal::Switching, Wait::LateWrites))];
     harness.route.on_replies(NOW, B, second.id, replies, &mut harness.out);
     assert_eq!(
-        harness.out.replies,
+        harness.out.outcomes,
         [(0, Outcome::answered(Answer::Ok)), (1, Outcome::failed(Refusal::Unknown))]
     );
 }
@@ -164,10 +166,10 @@ fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
 fn write_with_an_unused_ticket_is_retried_after_earlier_writes() {
     let (mut harness, first) = strong_harness();
     harness.route.on_replies(NOW, A, first.id, vec![(1, Reply::TicketUnused)], &mut harness.out);
-    assert!(harness.out.send.is_empty());
+    assert!(harness.out.messages.is_empty());
     harness.route.on_replies(NOW, A, first.id, vec![(0, DONE)], &mut harness.out);
     assert!(matches!(harness.take_sent().1.calls[..], [Call { ticket: None, .. }]));
-    assert_eq!(harness.out.replies.len(), 1);
+    assert_eq!(harness.out.outcomes.len(), 1);
 }
 
 #[test]
@@ -176,7 +178,7 @@ fn ticket_has_the_epoch_at_forwarding_time() {
     for first in [&[NodeId(0), A][..], &[]] {
         let mut harness = RouteHarness::new();
         harness.route.epoch = Epoch(1);
-        harness.route.use_tickets(5, LEVEL_28);
+        harness.route.enable_tickets(5, LEVEL_28);
         harness.place(first, first);
         harness.submit(&[(1, CallKind::Write)]);
         harness.route.epoch = Epoch(3);
@@ -220,7 +222,7 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
         // Further attempts find no quorum.
         for now in (1..5).map(|it| later + it * DECLINE_PAUSE) {
             route.tick(now, out);
-            for Outgoing { to, message } in std::mem::take(&mut out.send) {
+            for Outgoing { to, message } in std::mem::take(&mut out.messages) {
                 let Message::Batch(batch) = message else { panic!("{message:?}") };
                 assert!(
                     !outcomes.contains(&"done") && batch.calls[0].ticket == first.calls[0].ticket
@@ -236,7 +238,7 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
         } else {
             Outcome::failed(Refusal::NoQuorum)
         };
-        assert_eq!(out.replies, [(0, expected.clone()), (1, expected)], "{outcomes:?}");
+        assert_eq!(out.outcomes, [(0, expected.clone()), (1, expected)], "{outcomes:?}");
     }
 }
 
@@ -252,7 +254,7 @@ fn a_read_is_not_repeated_after_a_later_one_of_its_client_was_answered() {
         harness.place(&[A, B], &[B]);
         harness.route.on_link_down(NOW, A, &mut harness.out);
         assert_eq!(harness.take_sent().1.calls.len(), repeated);
-        let errors = harness.out.replies.iter().filter(|(_, it)| it.answer.is_err());
+        let errors = harness.out.outcomes.iter().filter(|(_, it)| it.answer.is_err());
         assert_eq!(Vec::from_iter(errors.map(|(requester, _)| *requester)), failed);
     }
 }
@@ -274,7 +276,7 @@ fn two_replicas_never_share_the_reads_of_one_client() {
         let replies = indexes.iter().map(|it| (*it, DONE)).collect();
         harness.route.on_replies(later, from, batch.id, replies, &mut harness.out);
         Vec::from_iter(
-            harness.out.replies.drain(..).map(|(requester, it)| (requester, it.answer.is_ok())),
+            harness.out.outcomes.drain(..).map(|(requester, it)| (requester, it.answer.is_ok())),
         )
     };
     assert_eq!(answer(B, &[0]), [(0, true)]);
@@ -316,16 +318,16 @@ fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
     harness.submit_writes(&[true]);
     harness.decline_for_space(NOW);
     harness.decline_for_space(NOW);
-    assert_eq!(std::mem::take(&mut harness.out.replies).len(), 1);
+    assert_eq!(std::mem::take(&mut harness.out.outcomes).len(), 1);
 
     // A later write that needs no space still tries each of them.
     let later = NOW + DECLINE_PAUSE;
     harness.submit_writes(&[false]);
     let first = harness.decline_for_space(later);
-    assert_eq!(harness.out.replies, []);
+    assert_eq!(harness.out.outcomes, []);
     assert_ne!(harness.decline_for_space(later), first);
     assert_eq!(
-        harness.out.replies,
+        harness.out.outcomes,
         [(0, Outcome::failed(Failure::Unwritable("no space".to_owned())))]
     );
 }
@@ -336,13 +338,13 @@ fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
 fn a_delete_does_not_overtake_a_write_in_doubt() {
     let mut harness = RouteHarness::new();
     harness.route.epoch = Epoch(1);
-    harness.route.use_tickets(5, LEVEL_28);
+    harness.route.enable_tickets(5, LEVEL_28);
     harness.submit_writes(&[true, false]);
     harness.take_sent();
     harness.place(&[A, B], &[B]);
     harness.route.on_link_down(NOW, A, &mut harness.out);
     harness.decline_for_space(NOW);
     let unknown = Outcome::failed(Refusal::Unknown);
-    assert_eq!(harness.out.replies, [(0, unknown.clone()), (1, unknown)]);
-    assert!(harness.out.send.is_empty());
+    assert_eq!(harness.out.outcomes, [(0, unknown.clone()), (1, unknown)]);
+    assert!(harness.out.messages.is_empty());
 }

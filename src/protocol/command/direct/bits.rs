@@ -18,11 +18,11 @@ const BAD_TYPE: CommandError = CommandError::Text(
 /// The exclusive upper bound on bit offsets. As in Redis, it is the number of bits in a 512 MiB string.
 const OFFSET_END: u64 = 1 << 32;
 
-/// The position and type of an integer inside a string. `offset` counts bits, and `bits` is the integer's width.
+/// The position and type of an integer inside a string. `offset` counts bits, and `width` is the integer's width.
 #[derive(Clone, Copy)]
 struct Bitfield {
     offset: usize,
-    bits: usize,
+    width: usize,
     is_signed: bool,
 }
 
@@ -36,7 +36,7 @@ enum Overflow {
 
 /// A subcommand of `BITFIELD`: `GET`, `SET` or `INCRBY`.
 #[derive(Clone, Copy, PartialEq)]
-enum Access {
+enum Subcommand {
     Get,
     Set(i64),
     Add(i64),
@@ -92,14 +92,14 @@ pub(in crate::protocol::command) fn bitpos(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let wanted = match request.integer(2)? {
+    let wanted_bit = match request.integer(2)? {
         number @ (0 | 1) => number == 1,
         _ => return Err(CommandError::Text("ERR The bit argument must be 1 or 0.")),
     };
     cx.read_as(&request.argument(1), Kind::Text, |view| {
         // A missing key counts as all zeros: it has no 1, and its first 0 is at position 0.
         let Some(text) = view.text() else {
-            return Ok(Answer::Integer(if wanted { -1 } else { 0 }));
+            return Ok(Answer::Integer(if wanted_bit { -1 } else { 0 }));
         };
         if request.len() > 6 {
             return Err(Refused::Syntax.into());
@@ -119,13 +119,13 @@ pub(in crate::protocol::command) fn bitpos(
         let (mut position, stop) =
             (first as usize * bits_per_unit, (last as usize + 1) * bits_per_unit);
         // A byte without the wanted bit is skipped in one step.
-        let skippable_byte = if wanted { 0 } else { 0xff };
-        while position < stop && is_bit_set(&text, position) != wanted {
+        let skippable_byte = if wanted_bit { 0 } else { 0xff };
+        while position < stop && is_bit_set(&text, position) != wanted_bit {
             position +=
                 if position % 8 == 0 && text[position / 8] == skippable_byte { 8 } else { 1 };
         }
         // Without an `end` argument, the string counts as padded with zeros.
-        let is_in_padding = !wanted && end.is_none();
+        let is_in_padding = !wanted_bit && end.is_none();
         Ok(if position < stop || is_in_padding {
             Answer::count(position)
         } else {
@@ -137,46 +137,46 @@ pub(in crate::protocol::command) fn bitpos(
 impl Bitfield {
     /// Parses `type offset`, starting at argument `index`.
     fn parse(request: &CommandRequest<'_>, index: usize) -> Result<Self, CommandError> {
-        let (is_signed, bits) = match request.argument(index).split_first() {
+        let (is_signed, width) = match request.argument(index).split_first() {
             Some((b'i', bits)) => (true, integer(bits).filter(|bits| (1..=64).contains(bits))),
             Some((b'u', bits)) => (false, integer(bits).filter(|bits| (1..=63).contains(bits))),
             _ => (false, None),
         };
-        let (bits, argument) = (bits.ok_or(BAD_TYPE)?, request.argument(index + 1));
+        let (width, argument) = (width.ok_or(BAD_TYPE)?, request.argument(index + 1));
         // `#n` means the nth bitfield of this width.
         let offset = match argument.strip_prefix(b"#") {
-            Some(nth) => integer(nth).and_then(|nth| nth.checked_mul(bits)),
+            Some(nth) => integer(nth).and_then(|nth| nth.checked_mul(width)),
             None => integer(&argument),
         };
         let offset = offset
             .and_then(|offset| u64::try_from(offset).ok())
             .filter(|offset| *offset < OFFSET_END)
             .ok_or(BAD_OFFSET)?;
-        Ok(Self { offset: offset as usize, bits: bits as usize, is_signed })
+        Ok(Self { offset: offset as usize, width: width as usize, is_signed })
     }
 
     /// Returns the smallest and the greatest value that the bitfield can hold.
     fn bounds(self) -> (i128, i128) {
-        let min = if self.is_signed { -(1 << (self.bits - 1)) } else { 0 };
-        (min, min + (1 << self.bits) - 1)
+        let min = if self.is_signed { -(1 << (self.width - 1)) } else { 0 };
+        (min, min + (1 << self.width) - 1)
     }
 
     /// Wraps `value` around into the bitfield's bounds.
     fn wrap(self, value: i128) -> i128 {
         let (min, _) = self.bounds();
-        min + (value - min).rem_euclid(1 << self.bits)
+        min + (value - min).rem_euclid(1 << self.width)
     }
 
     fn get(self, text: &[u8]) -> i128 {
         self.wrap(
-            (0..self.bits).fold(0, |value, index| {
+            (0..self.width).fold(0, |value, index| {
                 value << 1 | i128::from(is_bit_set(text, self.offset + index))
             }),
         )
     }
 
     fn set(self, text: &mut [u8], value: i128) {
-        for (position, shift) in (self.offset..).zip((0..self.bits).rev()) {
+        for (position, shift) in (self.offset..).zip((0..self.width).rev()) {
             let mask = 0x80 >> (position % 8);
             text[position / 8] = if value >> shift & 1 == 1 {
                 text[position / 8] | mask
@@ -187,44 +187,57 @@ impl Bitfield {
     }
 
     /// Executes one `GET`, `SET` or `INCRBY`. For a write, `text` must be long enough.
-    fn access(self, text: &mut Cow<'_, [u8]>, access: Access, overflow: Overflow) -> Answer {
+    fn access(
+        self,
+        text: &mut Cow<'_, [u8]>,
+        subcommand: Subcommand,
+        overflow: Overflow,
+    ) -> Answer {
         let (old, (min, max)) = (self.get(text), self.bounds());
-        let wanted = match access {
-            Access::Get => return Answer::Integer(old as i64),
-            Access::Set(value) if self.is_signed => value.into(),
-            Access::Set(value) => value.cast_unsigned().into(),
-            Access::Add(amount) => old + i128::from(amount),
+        let unbounded = match subcommand {
+            Subcommand::Get => return Answer::Integer(old as i64),
+            Subcommand::Set(value) if self.is_signed => value.into(),
+            Subcommand::Set(value) => value.cast_unsigned().into(),
+            Subcommand::Add(amount) => old + i128::from(amount),
         };
         let new = match overflow {
-            Overflow::Wrap => self.wrap(wanted),
-            Overflow::Fail if !(min..=max).contains(&wanted) => return Answer::Nil,
-            Overflow::Saturate | Overflow::Fail => wanted.clamp(min, max),
+            Overflow::Wrap => self.wrap(unbounded),
+            Overflow::Fail if !(min..=max).contains(&unbounded) => return Answer::Nil,
+            Overflow::Saturate | Overflow::Fail => unbounded.clamp(min, max),
         };
         self.set(text.to_mut(), new);
         // `SET` returns the old value, and `INCRBY` the new one.
-        Answer::Integer(if matches!(access, Access::Set(_)) { old } else { new } as i64)
+        Answer::Integer(if matches!(subcommand, Subcommand::Set(_)) { old } else { new } as i64)
     }
 }
 
 /// Parses the subcommands of `BITFIELD`. Each gets the `OVERFLOW` option that was last given before it.
-fn parse_accesses(
+fn parse_subcommands(
     request: &CommandRequest<'_>,
-) -> Result<Vec<(Bitfield, Access, Overflow)>, CommandError> {
-    let (mut accesses, mut overflow, mut index) = (Vec::new(), Overflow::Wrap, 2);
+) -> Result<Vec<(Bitfield, Subcommand, Overflow)>, CommandError> {
+    let (mut subcommands, mut overflow, mut index) = (Vec::new(), Overflow::Wrap, 2);
     while index < request.len() {
         // Match on the subcommand and the number of arguments after it. Each arm yields how many arguments it has used.
         index +=
             match (&request.argument(index).to_ascii_lowercase()[..], request.len() - index - 1) {
                 (b"get", 2..) => {
-                    accesses.push((Bitfield::parse(request, index + 1)?, Access::Get, overflow));
+                    subcommands.push((
+                        Bitfield::parse(request, index + 1)?,
+                        Subcommand::Get,
+                        overflow,
+                    ));
                     3
                 }
                 (name @ (b"set" | b"incrby"), 3..) => {
                     let (field, value) =
                         (Bitfield::parse(request, index + 1)?, request.integer(index + 3)?);
-                    accesses.push((
+                    subcommands.push((
                         field,
-                        if name == b"set" { Access::Set(value) } else { Access::Add(value) },
+                        if name == b"set" {
+                            Subcommand::Set(value)
+                        } else {
+                            Subcommand::Add(value)
+                        },
                         overflow,
                     ));
                     4
@@ -241,7 +254,7 @@ fn parse_accesses(
                 _ => return Err(Refused::Syntax.into()),
             };
     }
-    Ok(accesses)
+    Ok(subcommands)
 }
 
 /// `BITFIELD` and `BITFIELD_RO`.
@@ -249,29 +262,29 @@ pub(in crate::protocol::command) fn bitfield(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (key, accesses) = (request.argument(1), parse_accesses(request)?);
-    let writes = accesses.iter().filter(|(_, access, _)| *access != Access::Get);
+    let (key, subcommands) = (request.argument(1), parse_subcommands(request)?);
+    let writes = subcommands.iter().filter(|(_, subcommand, _)| *subcommand != Subcommand::Get);
     // The string length that the writes need; 0 if there are only reads.
     let required_length =
-        writes.map(|(field, ..)| (field.offset + field.bits).div_ceil(8)).max().unwrap_or(0);
+        writes.map(|(field, ..)| (field.offset + field.width).div_ceil(8)).max().unwrap_or(0);
     if required_length > 0 && request.is(0, "bitfield_ro") {
         return Err(CommandError::Text("ERR BITFIELD_RO only supports the GET subcommand"));
     } else if required_length > TEXT_BYTES_MAX {
         return Err(Refused::TooLong.into());
     }
-    let (answers, changed) = cx.read_as(&key, Kind::Text, |view| {
+    let (answers, new_text) = cx.read_as(&key, Kind::Text, |view| {
         let before = view.text().unwrap_or_default();
         let mut text = Cow::Borrowed(&*before);
         if text.len() < required_length {
             text.to_mut().resize(required_length, 0);
         }
-        let answers = accesses
+        let answers = subcommands
             .iter()
-            .map(|(field, access, overflow)| field.access(&mut text, *access, *overflow))
+            .map(|(field, subcommand, overflow)| field.access(&mut text, *subcommand, *overflow))
             .collect();
         (answers, (required_length > 0 && *text != *before).then(|| text.into_owned()))
     })?;
-    if let Some(text) = changed {
+    if let Some(text) = new_text {
         // Report the keyspace event `setbit` for the new value. The empty name keeps the default event for tombstones.
         cx.set_events("setbit", "");
         write_text(cx, &key, &text, Expiry::Keep);

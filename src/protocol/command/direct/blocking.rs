@@ -45,13 +45,17 @@ impl<'a> DryRun<'a> {
         );
         cx.context.may_block = true;
         // From here on, reads see the writes of the earlier commands.
-        cx.stage();
+        cx.start_staging();
         Self(cx)
     }
 
     /// Tries one client's command. Anything but a valid blocking command is `Ready`, so that its client does not stay
     /// parked.
-    pub(crate) fn attempt(&mut self, database: Database, command: &OwnedArguments) -> Readiness {
+    pub(crate) fn try_command(
+        &mut self,
+        database: Database,
+        command: &OwnedArguments,
+    ) -> Readiness {
         let (cx, arguments) = (&mut self.0, command.arguments());
         let Some(call) =
             Call::new(arguments).ok().filter(|call| call.command.flags.has(Flags::BLOCKING))
@@ -77,10 +81,10 @@ impl<'a> DryRun<'a> {
         }
     }
 
-    /// Whether a key is absent after the commands tried so far. `stored` is its name in the store, which includes its
+    /// Whether a key is absent after the commands tried so far. `stored_name` is its name in the store, which includes its
     /// database.
-    pub(crate) fn is_absent(&mut self, stored: &[u8]) -> bool {
-        let (database, name) = Database::split(stored);
+    pub(crate) fn is_absent(&mut self, stored_name: &[u8]) -> bool {
+        let (database, name) = Database::split(stored_name);
         self.0.with_database(database, |cx| cx.kind(name).is_none())
     }
 
@@ -235,7 +239,7 @@ pub(in crate::protocol::command) fn bzmpop(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let (keys, next) = request.counted_keys(2)?.ok_or(Refused::Syntax)?;
-    let (pop, timeout) = (sorted::Pop::parse(request, next)?, parse_timeout(request, 1)?);
+    let (pop, timeout) = (sorted::PopOptions::parse(request, next)?, parse_timeout(request, 1)?);
     let popped = pop.pop_from_first(cx, &keys)?;
     answer_or_block(cx, popped, timeout)
 }

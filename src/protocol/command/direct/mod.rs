@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 use super::operation::{Answer, Argument, Execution, Operation, Why, perform_in_any_mode};
 use super::parse::DirectResult;
 use super::parse::{
-    Arguments, Call, Command, CommandError, CommandRequest, Flags, OwnedArguments, Run, served,
+    Arguments, Call, Command, CommandError, CommandRequest, Flags, OwnedArguments, Run,
+    supported_command,
 };
 use crate::protocol::store::Extent;
 
@@ -39,12 +40,12 @@ impl<'a> From<Arguments<'a>> for ArgumentList<'a> {
 impl<'a> ArgumentList<'a> {
     /// Returns the row of the command table for this command, or for its subcommand if it has one.
     fn command(&self) -> Option<&'static Command> {
-        let command = served(self.0.first()?)?;
+        let command = supported_command(self.0.first()?)?;
         self.0.get(1).and_then(|name| command.subcommand(name)).or(Some(command))
     }
 
     /// Whether the command has all of `flags`.
-    pub(crate) fn has(&self, flags: Flags) -> bool {
+    pub(crate) fn has_flags(&self, flags: Flags) -> bool {
         self.command().is_some_and(|command| command.flags.has(flags))
     }
 
@@ -104,9 +105,9 @@ fn perform(cx: &mut Execution<'_>, arguments: Arguments<'_>) -> Answer {
         // A node of a newer release has sent the command. `Misread` is an error reply with any text.
         return Answer::Misread(b"ERR this node cannot execute the command; upgrade it".to_vec());
     };
-    // A direct command may read what it has just written. `stage` makes its writes visible to its later reads.
+    // A direct command may read what it has just written. `start_staging` makes its writes visible to its later reads.
     if command.flags.has(Flags::WRITE) {
-        cx.stage();
+        cx.start_staging();
     }
     // Reset the keyspace events that an earlier command of a transaction or script may have set.
     cx.set_events("", "");
@@ -118,7 +119,7 @@ fn perform(cx: &mut Execution<'_>, arguments: Arguments<'_>) -> Answer {
 }
 
 /// Returns the error text for a stream write in eventual mode.
-pub(crate) fn needs_strong(command_name: &str) -> String {
+pub(crate) fn needs_strong_error(command_name: &str) -> String {
     format!(
         "NEEDSSTRONG {command_name} writes to a stream, whose IDs and consumer groups need one order. Run `quorumor mode \
          strong`; `--conditional-writes local` does not cover streams"

@@ -10,18 +10,18 @@ use crate::protocol::model::cell::Content;
 use crate::protocol::model::role::{self, ListPosition};
 use crate::protocol::store::{Kind, Order};
 
-/// The options of `SORT`. `by` and `get` are patterns for `look_up`, `limit` is (offset, count), and `store` is the
+/// The options of `SORT`. `by_pattern` and `get_patterns` are patterns for `look_up`, `limit` is (offset, count), and `store` is the
 /// destination key.
 #[derive(Default)]
 struct Options<'a> {
-    by: Option<Argument<'a>>,
-    get: Vec<Argument<'a>>,
+    by_pattern: Option<Argument<'a>>,
+    get_patterns: Vec<Argument<'a>>,
     limit: Option<(i64, i64)>,
-    store: Option<Argument<'a>>,
+    destination: Option<Argument<'a>>,
     is_descending: bool,
     is_alpha: bool,
     /// Whether sorting is skipped, because the `BY` pattern has no `*`.
-    keeps_order: bool,
+    skips_sorting: bool,
 }
 
 impl<'a> Options<'a> {
@@ -48,7 +48,7 @@ impl<'a> Options<'a> {
                     3
                 }
                 (b"store", 1..) if request.is(0, "sort") => {
-                    options.store = Some(value);
+                    options.destination = Some(value);
                     2
                 }
                 // A pattern could name keys in other shards.
@@ -58,12 +58,12 @@ impl<'a> Options<'a> {
                     ));
                 }
                 (b"by", 1..) => {
-                    options.by = Some(value);
-                    options.keeps_order |= !value.contains(&b'*');
+                    options.by_pattern = Some(value);
+                    options.skips_sorting |= !value.contains(&b'*');
                     2
                 }
                 (b"get", 1..) => {
-                    options.get.push(value);
+                    options.get_patterns.push(value);
                     2
                 }
                 _ => return Err(Refused::Syntax.into()),
@@ -97,7 +97,7 @@ fn look_up(cx: &Execution<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>
 fn read_elements(cx: &Execution<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
     cx.read(key, |view| match view.kind() {
         None => Ok(Vec::new()),
-        Some(Kind::List) => Ok(view.elements().map(|(_, element)| element.to_vec()).collect()),
+        Some(Kind::List) => Ok(view.list_elements().map(|(_, element)| element.to_vec()).collect()),
         Some(Kind::Set) => Ok(view.members().map(<[u8]>::to_vec).collect()),
         Some(Kind::Sorted) => {
             let ranked = view.ordered(Kind::Sorted, Order::Score);
@@ -115,7 +115,7 @@ fn sort_ascending(
     elements: Vec<Vec<u8>>,
     options: &Options<'_>,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let pattern = options.by.map_or(&b"#"[..], |by| by.0);
+    let pattern = options.by_pattern.map_or(&b"#"[..], |by| by.0);
     let (mut weighted, mut bytes) = (Vec::with_capacity(elements.len()), 0);
     for element in elements {
         let (number, text) = match look_up(cx, pattern, &element) {
@@ -152,7 +152,7 @@ pub(in crate::protocol::command) fn sort(
     let is_partitioned = cx.context.slots.is_some();
     let options = Options::parse(request, is_partitioned)?;
     let mut elements = read_elements(cx, &request.argument(1))?;
-    if !options.keeps_order {
+    if !options.skips_sorting {
         elements = sort_ascending(cx, elements, &options)?;
     } else if cx.kind(&request.argument(1)) == Some(Kind::Set) {
         // A set has no order of its own, so give it a fixed one.
@@ -167,17 +167,20 @@ pub(in crate::protocol::command) fn sort(
         .iter()
         .skip(usize::try_from(offset).unwrap_or(0))
         .take(usize::try_from(count).unwrap_or(usize::MAX));
-    let patterns = if options.get.is_empty() { &[Argument(b"#")] } else { &options.get[..] };
+    let patterns =
+        if options.get_patterns.is_empty() { &[Argument(b"#")] } else { &options.get_patterns[..] };
     let values =
         page.flat_map(|element| patterns.iter().map(|pattern| look_up(cx, pattern, element)));
     let answer = Answer::collect_bounded(
         Answer::Array,
         values.map(|value| value.map_or(Answer::Nil, Answer::Bulk)),
     );
-    let (Some(key), Answer::Array(values)) = (options.store, &answer) else { return Ok(answer) };
+    let (Some(key), Answer::Array(values)) = (options.destination, &answer) else {
+        return Ok(answer);
+    };
     // `STORE` replaces the destination with a list. Its keyspace event is `sortstore`, or `del` if the list is empty.
     cx.set_events("sortstore", REPLACED);
-    cx.clear(&key, !values.is_empty());
+    cx.clear_destination(&key, !values.is_empty());
     for (index, value) in (0..).zip(values) {
         let field = role::list_field(ListPosition { number: 0, origin: cx.origin(), index });
         cx.put(

@@ -14,9 +14,9 @@ use crate::protocol::model::role;
 use crate::protocol::store::{Kind, VisibleKey};
 
 /// The options of `ZMPOP` and `BZMPOP`.
-pub(super) struct Pop {
+pub(super) struct PopOptions {
     /// Whether `MAX` was given rather than `MIN`.
-    greatest: bool,
+    pops_max: bool,
     count: u64,
 }
 
@@ -39,13 +39,13 @@ struct Options {
     limit: u64,
 }
 
-impl Pop {
+impl PopOptions {
     /// Parses `MIN|MAX [COUNT count]`, starting at argument `index`.
     pub(super) fn parse(request: &CommandRequest<'_>, index: usize) -> Result<Self, CommandError> {
         if !request.is(index, "min") && !request.is(index, "max") {
             return Err(Refused::Syntax.into());
         }
-        Ok(Self { greatest: request.is(index, "max"), count: request.pop_count(index + 1)? })
+        Ok(Self { pops_max: request.is(index, "max"), count: request.pop_count(index + 1)? })
     }
 
     /// Pops from the first of `keys` that has members. Answers with that key and the (member, score) pairs, or with
@@ -56,7 +56,7 @@ impl Pop {
         keys: &[Argument<'_>],
     ) -> DirectResult {
         for &key in keys {
-            let pop = Sorted::Pop { key, greatest: self.greatest, count: Some(self.count) };
+            let pop = Sorted::Pop { key, greatest: self.pops_max, count: Some(self.count) };
             if let Answer::Pairs(flat) = perform_operation(cx, &Operation::Sorted(pop))?
                 && !flat.is_empty()
             {
@@ -74,12 +74,12 @@ impl Options {
         request: &CommandRequest<'_>,
         mut index: usize,
         source_count: usize,
-        how: Combine,
+        combination: Combine,
         output: Output,
     ) -> Result<Self, CommandError> {
         let mut options =
             Self { weights: vec![1.0; source_count], aggregate: sum, with_scores: false, limit: 0 };
-        let is_weighted = how != Combine::Diff && output != Output::Count;
+        let is_weighted = combination != Combine::Diff && output != Output::Count;
         while index < request.len() {
             let remaining = request.len() - index - 1;
             if is_weighted && request.is(index, "weights") && remaining >= source_count {
@@ -100,7 +100,8 @@ impl Options {
                 options.with_scores = true;
             } else if output == Output::Count && request.is(index, "limit") && remaining > 0 {
                 index += 1;
-                options.limit = request.at_least(0, index, "ERR LIMIT can't be negative")?;
+                options.limit =
+                    request.integer_at_least(0, index, "ERR LIMIT can't be negative")?;
             } else {
                 return Err(Refused::Syntax.into());
             }
@@ -123,7 +124,9 @@ fn sum(one: f64, other: f64) -> f64 {
 fn members<'a>(view: VisibleKey<'a>) -> Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a> {
     match view.kind() {
         Some(Kind::Set) => Box::new(view.members().map(|member| (member, 1.0))),
-        _ => Box::new(view.named(Kind::Sorted).map(|(member, score)| (member, role::score(score)))),
+        _ => Box::new(
+            view.names_and_values(Kind::Sorted).map(|(member, score)| (member, role::score(score))),
+        ),
     }
 }
 
@@ -138,13 +141,13 @@ fn score_in(view: VisibleKey<'_>, member: &[u8]) -> Option<f64> {
 fn combine_scores(
     cx: &Execution<'_>,
     sources: &[(Argument<'_>, f64)],
-    how: Combine,
+    combination: Combine,
     options: &Options,
 ) -> BTreeMap<Vec<u8>, f64> {
     let mut scores = BTreeMap::new();
     for (index, (key, weight)) in sources.iter().enumerate() {
-        cx.read(key, |view| match how {
-            _ if index == 0 || how == Combine::Union => {
+        cx.read(key, |view| match combination {
+            _ if index == 0 || combination == Combine::Union => {
                 members(view).for_each(|(member, score)| {
                     let score = zero_if_nan(score * weight);
                     let total = scores.entry(member.to_vec());
@@ -169,45 +172,46 @@ fn combine_scores(
 fn perform_combination(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
-    how: Combine,
+    combination: Combine,
     output: Output,
 ) -> DirectResult {
-    let first_key = if output == Output::Stored { 3 } else { 2 };
-    let Some(count) =
-        usize::try_from(request.integer(first_key - 1)?).ok().filter(|count| *count > 0)
+    let first_key_index = if output == Output::Stored { 3 } else { 2 };
+    let Some(key_count) =
+        usize::try_from(request.integer(first_key_index - 1)?).ok().filter(|count| *count > 0)
     else {
         let name = String::from_utf8_lossy(&request.argument(0)).to_ascii_lowercase();
         return Err(CommandError::Owned(
             format!("ERR at least 1 input key is needed for '{name}' command").into_bytes(),
         ));
     };
-    if count > request.len() - first_key {
+    if key_count > request.len() - first_key_index {
         return Err(Refused::Syntax.into());
     }
     let size = |key: &Argument<'_>| {
         cx.read(key, |view| match view.kind() {
-            None | Some(Kind::Sorted) => Ok(view.count_of(Kind::Sorted)),
+            None | Some(Kind::Sorted) => Ok(view.live_count(Kind::Sorted)),
             Some(Kind::Set) => Ok(view.set_size()),
             Some(_) => Err(Refused::WrongKind),
         })
     };
-    let keys = (first_key..first_key + count).map(|index| request.argument(index));
+    let keys = (first_key_index..first_key_index + key_count).map(|index| request.argument(index));
     // As in Redis, a key of the wrong type is reported before an invalid option.
     keys.clone().try_for_each(|key| size(&key).map(drop))?;
-    let options = Options::parse(request, first_key + count, count, how, output)?;
+    let options =
+        Options::parse(request, first_key_index + key_count, key_count, combination, output)?;
     let mut sources: Vec<_> = keys.zip(options.weights.iter().copied()).collect();
-    if how != Combine::Diff {
+    if combination != Combine::Diff {
         // Sort by size. Redis adds scores in this order, which affects rounding, and an intersection is fastest if it
         // starts with its smallest set.
         sources.sort_by_cached_key(|(key, _)| size(key).unwrap_or(0));
     }
-    let scores = combine_scores(cx, &sources, how, &options);
+    let scores = combine_scores(cx, &sources, combination, &options);
     Ok(match output {
         Output::Count if options.limit > 0 => {
             Answer::count(scores.len().min(options.limit as usize))
         }
         Output::Count => Answer::count(scores.len()),
-        Output::Stored => store_result(cx, &request.argument(1), &scores, how),
+        Output::Stored => store_result(cx, &request.argument(1), &scores, combination),
         Output::Members => {
             // Adding zero turns -0 into 0. The sort is stable, so members with equal scores stay ordered by name.
             let mut ranked: Vec<_> =
@@ -228,9 +232,9 @@ fn store_result(
     cx: &mut Execution<'_>,
     key: &[u8],
     scores: &BTreeMap<Vec<u8>, f64>,
-    how: Combine,
+    combination: Combine,
 ) -> Answer {
-    let event = match how {
+    let event = match combination {
         Combine::Union => "zunionstore",
         Combine::Inter => "zinterstore",
         Combine::Diff => "zdiffstore",
@@ -239,7 +243,7 @@ fn store_result(
     // only if the result is empty.
     cx.set_events(event, REPLACED);
     let has_members = !scores.is_empty();
-    cx.clear(key, has_members);
+    cx.clear_destination(key, has_members);
     for (member, score) in scores {
         cx.put(key, role::sorted_field(member), Content::from(&role::score_value(*score)[..]));
     }
@@ -247,13 +251,13 @@ fn store_result(
 }
 
 /// `ZUNION`, `ZINTER`, `ZDIFF`, their `STORE` forms, and `ZINTERCARD`.
-pub(in crate::protocol::command) fn combination(
+pub(in crate::protocol::command) fn combine(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let name = request.argument(0).to_ascii_lowercase();
     // The letter after the `z` tells the three families apart.
-    let how = match name.get(1) {
+    let combination = match name.get(1) {
         Some(b'u') => Combine::Union,
         Some(b'i') => Combine::Inter,
         _ => Combine::Diff,
@@ -263,7 +267,7 @@ pub(in crate::protocol::command) fn combination(
         () if name.ends_with(b"card") => Output::Count,
         () => Output::Members,
     };
-    perform_combination(cx, request, how, output)
+    perform_combination(cx, request, combination, output)
 }
 
 pub(in crate::protocol::command) fn zmpop(
@@ -271,5 +275,5 @@ pub(in crate::protocol::command) fn zmpop(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let (keys, next) = request.counted_keys(1)?.ok_or(Refused::Syntax)?;
-    Pop::parse(request, next)?.pop_from_first(cx, &keys)
+    PopOptions::parse(request, next)?.pop_from_first(cx, &keys)
 }

@@ -11,7 +11,7 @@ pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The maximum number of elements that a random choice with repetition returns, such as `SRANDMEMBER` with a negative
 /// count.
-pub(super) const CHOSEN_MAX: i64 = 1 << 20;
+pub(super) const RANDOM_CHOICES_MAX: i64 = 1 << 20;
 
 /// The size that `Answer::bytes` assumes for each answer, in addition to its contents.
 const OVERHEAD_BYTES: usize = 16;
@@ -115,7 +115,9 @@ pub enum Refused {
     #[error("ERR the reply would be longer than {ANSWER_BYTES_MAX} bytes; ask for less at a time")]
     TooMuch,
     /// A random choice with repetition asks for more members than the limit.
-    #[error("ERR at most {CHOSEN_MAX} members are chosen at random; ask for fewer at a time")]
+    #[error(
+        "ERR at most {RANDOM_CHOICES_MAX} members are chosen at random; ask for fewer at a time"
+    )]
     TooMany,
     /// Access frequencies are not tracked.
     #[error(

@@ -6,7 +6,7 @@
 //! - **Whole-key cells.** A key's *whole-key* cell is its string value, or the tombstone of a `DEL`. Either supersedes
 //!   all older cells of the key, whatever their field.
 //! - **Staging.** A single operation reads only the store. A transaction or script must also see its own earlier
-//!   writes. It calls `Execution::stage`, after which its reads see the store with those writes applied (`staging`).
+//!   writes. It calls `Execution::start_staging`, after which its reads see the store with those writes applied (`staging`).
 //! - **Causal context.** In eventual mode, each cell records which versions of it the writer had seen
 //!   (`CellWrite::seen`).
 //! - **Expired keys.** A key's *deadline* is its expiry time. An expired key's cells stay in the store until they are
@@ -36,7 +36,7 @@ use crate::protocol::store::{Extent, Kind, Limit, Reader, Store, VisibleKey};
 /// The limit on the total size of the values that a transaction or script writes. Past it, a transaction's further
 /// writes are refused and a script is aborted. A command of a few dozen bytes can create a value of the maximum size,
 /// so even a short transaction could exhaust memory.
-const BATCH_BYTES_MAX: usize = 256 << 20;
+const WRITTEN_BYTES_MAX: usize = 256 << 20;
 
 /// The context through which one task reads and writes keys.
 pub(in crate::protocol::command) struct Execution<'a> {
@@ -44,10 +44,10 @@ pub(in crate::protocol::command) struct Execution<'a> {
     pub(in crate::protocol::command) context: Context,
     pub(in crate::protocol::command) effects: Effects,
     /// The work that the task's scripts have used so far, in units of about one Lua instruction.
-    pub(in crate::protocol::command) work: u64,
+    pub(in crate::protocol::command) script_work: u64,
     /// For a read without the shard's lock: the limit on the data that it may touch, and how much of each key it needs
     /// (`Extent`).
-    pub(in crate::protocol::command) limit: Option<(&'a Limit, Extent)>,
+    pub(in crate::protocol::command) read_limit: Option<(&'a Limit, Extent)>,
     reader: &'a Reader,
     /// `None` for a read without the shard's lock, which has only `reader`.
     store: Option<&'a Store>,
@@ -58,16 +58,16 @@ pub(in crate::protocol::command) struct Execution<'a> {
     /// The cells that the task has written so far, in order.
     cells: Cells,
     /// The total size of the values in `cells`.
-    bytes: usize,
+    written_bytes: usize,
     /// The latest time among the end markers that this task has written; see `causal_context`.
     end_marker_time_max: WallTime,
     staging: Option<Staging<'a>>,
     /// While staging, cells get their causal context only in `finish`. This lists each such cell's index in `cells`,
     /// with the value that `end_marker_time_max` had when the cell was written.
-    awaiting_context: Vec<(usize, WallTime)>,
+    awaiting_causal_context: Vec<(usize, WallTime)>,
     /// The names of the keyspace events to attach to the next values, and to the next tombstones. `None` if this
     /// execution attaches none.
-    events: Option<(&'static str, &'static str)>,
+    event_hints: Option<(&'static str, &'static str)>,
     /// Whether the task has written a key that is reserved for the store itself. `finish` then refuses the task.
     has_written_reserved: bool,
 }
@@ -92,8 +92,8 @@ impl<'a> Execution<'a> {
         Self {
             context: Context::default(),
             effects: Effects::default(),
-            work: 0,
-            limit: None,
+            script_work: 0,
+            read_limit: None,
             reader,
             store,
             now: moment.wall,
@@ -101,11 +101,11 @@ impl<'a> Execution<'a> {
             mode,
             writer,
             cells: Cells::new(),
-            bytes: 0,
+            written_bytes: 0,
             end_marker_time_max: WallTime(0),
             staging: None,
-            awaiting_context: Vec::new(),
-            events: None,
+            awaiting_causal_context: Vec::new(),
+            event_hints: None,
             has_written_reserved: false,
         }
     }
@@ -121,11 +121,12 @@ impl<'a> Execution<'a> {
         }
         // Staging applies the task's writes to large keys directly in the store, and undoes them when it is dropped.
         // Drop it first, so that the causal contexts below describe the store as it was before the task.
-        let Some(surviving_indexes) = self.staging.take().map(|staging| staging.live_cells())
+        let Some(surviving_indexes) =
+            self.staging.take().map(|staging| staging.surviving_indexes())
         else {
             return (self.cells, answer);
         };
-        for (index, end_marker_time_max) in std::mem::take(&mut self.awaiting_context) {
+        for (index, end_marker_time_max) in std::mem::take(&mut self.awaiting_causal_context) {
             if surviving_indexes.binary_search(&index).is_ok() {
                 let cell = &self.cells[index];
                 let (key, seen) =
@@ -156,7 +157,7 @@ impl<'a> Execution<'a> {
     ///
     /// That is always so in eventual mode. From wire level 24 it is also so in strong mode, because late writes are
     /// then merged with the log's writes. Log entries of older levels assume that no concurrent write exists.
-    pub(in crate::protocol::command) fn must_merge(&self) -> bool {
+    pub(in crate::protocol::command) fn may_have_concurrent_writes(&self) -> bool {
         self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_24)
     }
 
@@ -195,7 +196,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Starts staging, so that later reads see this task's earlier writes. Call it before the first write.
-    pub(in crate::protocol::command) fn stage(&mut self) {
+    pub(in crate::protocol::command) fn start_staging(&mut self) {
         let (reader, origin) = (self.reader, self.origin());
         self.staging.get_or_insert_with(|| Staging::new(reader, origin));
     }
@@ -217,7 +218,7 @@ impl<'a> Execution<'a> {
     pub(in crate::protocol::command) fn roll_back(&mut self, savepoint: &Savepoint) {
         self.staging = None;
         self.cells.truncate(savepoint.cell_count);
-        self.awaiting_context.retain(|(index, _)| *index < savepoint.cell_count);
+        self.awaiting_causal_context.retain(|(index, _)| *index < savepoint.cell_count);
         self.effects.published.truncate(savepoint.published_count);
         (self.random, self.end_marker_time_max, self.has_written_reserved) = (
             savepoint.random.clone(),
@@ -232,7 +233,7 @@ impl<'a> Execution<'a> {
             .for_each(|(index, cell)| drop(staging.add(cell, index, self.now)));
         staging.pin(savepoint.cell_count);
         self.staging = Some(staging);
-        self.bytes = self.cells.iter().map(value_bytes).sum();
+        self.written_bytes = self.cells.iter().map(value_bytes).sum();
     }
 
     /// Ends the savepoint, after which the values of overwritten cells may be freed again.
@@ -245,20 +246,20 @@ impl<'a> Execution<'a> {
         self.cells.len()
     }
 
-    /// Whether the task's values have exceeded `BATCH_BYTES_MAX`.
+    /// Whether the task's values have exceeded `WRITTEN_BYTES_MAX`.
     pub(in crate::protocol::command) fn exceeds_write_limit(&self) -> bool {
-        self.bytes > BATCH_BYTES_MAX
+        self.written_bytes > WRITTEN_BYTES_MAX
     }
 
     /// Whether reads see this task's earlier writes.
-    pub(in crate::protocol::command) fn is_staged(&self) -> bool {
+    pub(in crate::protocol::command) fn is_staging(&self) -> bool {
         self.staging.is_some()
     }
 
     /// Turns on event hints: a written cell then carries the name of its keyspace event, where that cannot be derived
     /// from the cell itself. Without this call, `set_events` has no effect.
-    pub(in crate::protocol::command) fn hint_events(&mut self) {
-        self.events = Some(("", ""));
+    pub(in crate::protocol::command) fn enable_event_hints(&mut self) {
+        self.event_hints = Some(("", ""));
     }
 
     /// Sets the keyspace events for the cells written from here on: one for values, and one for tombstones. An empty
@@ -269,7 +270,7 @@ impl<'a> Execution<'a> {
         value_event: &'static str,
         tombstone_event: &'static str,
     ) {
-        self.events = self.events.and(Some((value_event, tombstone_event)));
+        self.event_hints = self.event_hints.and(Some((value_event, tombstone_event)));
     }
 
     /// Calls `visit` with the stored name of every key in all databases, taking staged writes into account.
@@ -288,7 +289,7 @@ impl<'a> Execution<'a> {
     /// Calls `visit` with the keys of one `SCAN` page of the selected database. Returns the next cursor.
     pub(super) fn scan(&self, cursor: u64, count: usize, visit: impl FnMut(&[u8], Kind)) -> u64 {
         let Some(store) = self.store else { return 0 };
-        let page = store.page(Position::from_cursor(cursor), count, SCANNED_MAX, self.now);
+        let page = store.scan_page(Position::from_cursor(cursor), count, SCANNED_MAX, self.now);
         let mut visit = self.in_selected_database(visit);
         page.keys.iter().for_each(|(key, kind)| self.visit_key(key, Some(*kind), &mut visit));
         // Add the keys that this task has created and that fall into the page.
@@ -335,15 +336,15 @@ impl<'a> Execution<'a> {
                 .flat_map(Staging::keys)
                 .filter(|(key, _)| Database::of(key) == database)
         };
-        let existed_before = staged().filter(|(_, existed)| *existed).count();
-        let exist_now =
+        let existed_count = staged().filter(|(_, existed)| *existed).count();
+        let existing_count =
             staged().filter(|(key, _)| self.read_stored(key, |view| view.kind().is_some())).count();
-        let (keys_in_store, _) = store.keys_in(database, self.now);
-        (keys_in_store + exist_now).saturating_sub(existed_before)
+        let (keys_in_store, _) = store.key_counts_in(database, self.now);
+        (keys_in_store + existing_count).saturating_sub(existed_count)
     }
 
     /// Counts the keys of all databases, which is how many a full scan visits.
-    pub(in crate::protocol::command) fn keys_in_all_databases(&mut self) -> usize {
+    pub(in crate::protocol::command) fn key_count_in_all_databases(&mut self) -> usize {
         Database::all().map(|database| self.with_database(database, |cx| cx.key_count())).sum()
     }
 
@@ -360,14 +361,14 @@ impl<'a> Execution<'a> {
 
     #[inline]
     fn stored_name<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
-        self.context.database.stored(key)
+        self.context.database.stored_key(key)
     }
 
     #[inline]
     fn read_stored<T>(&self, key: &[u8], read: impl FnOnce(VisibleKey<'_>) -> T) -> T {
         match self.staging.as_ref().and_then(|staging| staging.copy_of(key, &self.cells)) {
             Some(draft) => draft.read_key(self.now, read),
-            None => self.reader.read_key_within(self.limit, key, self.now, read),
+            None => self.reader.read_key_limited(self.read_limit, key, self.now, read),
         }
     }
 
@@ -400,8 +401,8 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns the hash of a key's visible cells that `WATCH` uses to detect changes.
-    pub(in crate::protocol::command) fn version(&self, key: &[u8]) -> Version {
-        self.read(key, |view| Version(view.version()))
+    pub(in crate::protocol::command) fn watch_hash(&self, key: &[u8]) -> Version {
+        self.read(key, |view| Version(view.watch_hash()))
     }
 
     /// Writes one cell.
@@ -427,15 +428,15 @@ impl<'a> Execution<'a> {
     /// Runs `write`, which applies an orphan by writing its content anew. `source` is the orphan's dot. It is added to
     /// the causal context of each cell that `write` produces, to record what the cell was made from. A dot of this
     /// task's own origin is left out.
-    pub(in crate::protocol::command) fn with_source<T>(
+    pub(in crate::protocol::command) fn with_source_orphan<T>(
         &mut self,
         source: Option<Dot>,
         write: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        let (first, own_origin) = (self.cells.len(), self.origin());
+        let (first_index, own_origin) = (self.cells.len(), self.origin());
         let result = write(self);
         if let Some(source) = source.filter(|source| source.origin != own_origin) {
-            self.cells[first..].iter_mut().for_each(|cell| cell.seen.insert(source));
+            self.cells[first_index..].iter_mut().for_each(|cell| cell.seen.insert(source));
         }
         result
     }
@@ -450,14 +451,14 @@ impl<'a> Execution<'a> {
     ) {
         let index = self.cells.len();
         let (key, mut seen) = match self.mode {
-            Mode::Eventual if !self.is_staged() => {
+            Mode::Eventual if !self.is_staging() => {
                 self.causal_context(key, &field, &content, self.end_marker_time_max)
             }
             // Staging changes large keys directly in the store, so the store may show this task's own writes now. The
             // causal context must not include those. So leave it empty here, and let `finish` fill it in after staging
             // has undone them.
             Mode::Eventual => {
-                self.awaiting_context.push((index, self.end_marker_time_max));
+                self.awaiting_causal_context.push((index, self.end_marker_time_max));
                 (Key::from(key), Seen::default())
             }
             // All voters execute the task and must write identical cells, but their stores may differ in tombstones and
@@ -470,17 +471,17 @@ impl<'a> Execution<'a> {
             seen.insert(replaced_dot);
         }
         let mut cell = CellWrite { key, field, content, seen };
-        if let Some((value_event, tombstone_event)) = self.events {
-            change::hint(&mut cell, value_event, tombstone_event);
+        if let Some((value_event, tombstone_event)) = self.event_hints {
+            change::attach_hint(&mut cell, value_event, tombstone_event);
         }
-        self.bytes += value_bytes(&cell);
-        for replaced in
+        self.written_bytes += value_bytes(&cell);
+        for overwritten_index in
             self.staging.iter_mut().flat_map(|staging| staging.add(&cell, index, self.now))
         {
             // Free the overwritten value now: it may be large, and every operation of the transaction may write
             // another. `finish` drops the cell itself.
-            self.bytes -= value_bytes(&self.cells[replaced]);
-            self.cells[replaced].content = Content::Tombstone;
+            self.written_bytes -= value_bytes(&self.cells[overwritten_index]);
+            self.cells[overwritten_index].content = Content::Tombstone;
         }
         self.cells.push(cell);
     }
@@ -495,7 +496,8 @@ impl<'a> Execution<'a> {
         content: &Content,
         end_marker_time_max: WallTime,
     ) -> (Key, Seen) {
-        let (key, mut seen) = self.reader.prepare_for(key, field, content, self.origin(), self.now);
+        let (key, mut seen) =
+            self.reader.prepare_write_at(key, field, content, self.origin(), self.now);
         // If the key has expired, the context now says that its writer knew of expiries up to `self.now`. An end marker
         // spares only the cells whose writers knew of expiries up to the marker's time, and that time can be later than
         // `self.now` if the clocks of the key's earlier writers were ahead. Say `self.now` is 100 and the marker's time
@@ -519,7 +521,11 @@ impl<'a> Execution<'a> {
     /// Empties the destination key of a command, before the command stores its result there. If the result
     /// `has_elements`, this writes a tombstone even for an absent key, so that the result replaces expired content and
     /// older concurrent writes.
-    pub(in crate::protocol::command) fn clear(&mut self, key: &[u8], has_elements: bool) {
+    pub(in crate::protocol::command) fn clear_destination(
+        &mut self,
+        key: &[u8],
+        has_elements: bool,
+    ) {
         if has_elements || self.kind(key).is_some() {
             self.put(key, Field::whole_key(), Content::Tombstone);
         }
@@ -543,13 +549,13 @@ impl<'a> Execution<'a> {
                 store.is_flushing()
             }
         };
-        if !self.must_merge() || self.store.is_some_and(is_flushing) {
-            return self.prepare_new_key_exclusive(key);
+        if !self.may_have_concurrent_writes() || self.store.is_some_and(is_flushing) {
+            return self.replace_absent_key(key);
         }
         // A key that looks absent may still have a deadline in the store. This reads that deadline, together with the
         // time that an end marker for the key would get.
         let read_leftover_ttl = |view: VisibleKey<'_>| {
-            view.leftover_deadline().map(|deadline| (deadline, view.end_marker_time()))
+            view.invisible_deadline().map(|deadline| (deadline, view.end_marker_time()))
         };
         let Some(leftover_ttl) =
             self.read(key, |view| view.kind().is_none().then(|| read_leftover_ttl(view)))
@@ -557,13 +563,13 @@ impl<'a> Execution<'a> {
             // The key exists.
             return;
         };
-        let (now, stored) = (self.now, self.stored_name(key));
+        let (now, stored_name) = (self.now, self.stored_name(key));
         let is_first_write =
-            self.staging.as_ref().is_none_or(|staging| !staging.has_written(&stored));
+            self.staging.as_ref().is_none_or(|staging| !staging.has_written(&stored_name));
         match leftover_ttl {
             // The key has not expired, but it is empty and only its TTL is left. Remove that TTL.
             Some((deadline, _)) if deadline > now => {
-                return self.put_tombstone_quietly(key, role::deadline_field());
+                return self.put_unhinted_tombstone(key, role::deadline_field());
             }
             Some((_, marker_time)) => {
                 self.end_marker_time_max = self.end_marker_time_max.max(marker_time);
@@ -572,8 +578,8 @@ impl<'a> Execution<'a> {
                 // expiry, so a normal marker would supersede its write. In that case write a *blank* marker, which
                 // supersedes nothing. The agreement already makes each member drop the key's old cells.
                 let is_agreed_purgeable =
-                    self.store.is_some_and(|store| store.is_agreed_purgeable(&stored));
-                return self.put_tombstone_quietly(
+                    self.store.is_some_and(|store| store.is_agreed_purgeable(&stored_name));
+                return self.put_unhinted_tombstone(
                     key,
                     role::end_marker_field(if is_agreed_purgeable {
                         role::BLANK_END_DEADLINE
@@ -585,23 +591,23 @@ impl<'a> Execution<'a> {
             None => {}
         }
         if self.mode == Mode::Strong && is_first_write {
-            self.put_tombstone_quietly(key, role::filler_field());
+            self.put_unhinted_tombstone(key, role::filler_field());
         }
     }
 
     /// Like [`Self::prepare_new_key`], but writes a whole-key tombstone. That also supersedes other nodes' concurrent
     /// writes to the key, if their stamps are lower. Use it for values that cannot or need not merge with such writes.
-    pub(in crate::protocol::command) fn prepare_new_key_exclusive(&mut self, key: &[u8]) {
+    pub(in crate::protocol::command) fn replace_absent_key(&mut self, key: &[u8]) {
         if self.kind(key).is_none() {
-            self.put_tombstone_quietly(key, Field::whole_key());
+            self.put_unhinted_tombstone(key, Field::whole_key());
         }
     }
 
     /// Writes a tombstone without a keyspace event hint.
-    fn put_tombstone_quietly(&mut self, key: &[u8], field: Field) {
-        let events = self.events.take();
+    fn put_unhinted_tombstone(&mut self, key: &[u8], field: Field) {
+        let events = self.event_hints.take();
         self.put(key, field, Content::Tombstone);
-        self.events = events;
+        self.event_hints = events;
     }
 
     /// Sets the expiry time of an existing key, in milliseconds since 1970. A time in the past deletes the key.
@@ -624,23 +630,28 @@ impl<'a> Execution<'a> {
     }
 
     /// Removes the TTL of a key that has lost its last element.
-    pub(in crate::protocol::command) fn on_key_emptied(&mut self, key: &[u8]) {
+    pub(in crate::protocol::command) fn remove_any_ttl(&mut self, key: &[u8]) {
         // Without staging, the key still looks as before the removal, and `persist` removes its TTL. With staging it
         // already looks absent, so `persist` does nothing, and the leftover TTL is removed here.
-        let has_leftover_ttl = |view: VisibleKey<'_>| view.leftover_deadline().is_some();
-        if !self.persist(key) && self.must_merge() && self.read(key, has_leftover_ttl) {
+        let has_leftover_ttl = |view: VisibleKey<'_>| view.invisible_deadline().is_some();
+        if !self.persist(key)
+            && self.may_have_concurrent_writes()
+            && self.read(key, has_leftover_ttl)
+        {
             self.put(key, role::deadline_field(), Content::Tombstone);
         }
     }
 
-    /// Like `on_key_emptied`, for a collection of `kind`. Concurrent writes can leave a key with cells of two types,
+    /// Like `remove_any_ttl`, for a collection of `kind`. Concurrent writes can leave a key with cells of two types,
     /// such as a set and a hash, of which clients see only one. Emptying that one would reveal the other, so in that
     /// case this deletes the whole key instead.
     pub(in crate::protocol::command) fn on_collection_emptied(&mut self, key: &[u8], kind: Kind) {
-        if self.must_merge() && self.read(key, |view| view.has_other_than(kind)) {
-            self.put_tombstone_quietly(key, Field::whole_key())
+        if self.may_have_concurrent_writes()
+            && self.read(key, |view| view.has_other_type_than(kind))
+        {
+            self.put_unhinted_tombstone(key, Field::whole_key())
         } else {
-            self.on_key_emptied(key)
+            self.remove_any_ttl(key)
         }
     }
 }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `HEADER` | What is cheap for any key: its type, size, TTL and single names |
 //! | `STRING`, `Text(n)` | The whole string, or n bytes of it |
-//! | `Named(n)` | n cells, found by name |
+//! | `ByName(n)` | n cells, found by name |
 //! | `Ordered(order, n)` | n cells, found in a sort order that the first such read has to build |
 //! | `Whole(n)` | The whole key, or n cells if that is more. `Whole(0)` is the default. |
 
@@ -36,11 +36,11 @@ impl Operation<'_> {
             Self::Text(
                 Text::GetRange { start, end, .. }
                 | Text::CountBits { range: Some((start, end)), .. },
-            ) => range_length(*start, *end).map_or(Extent::STRING, Extent::Text),
+            ) => range_length(*start, *end).map_or(Extent::STRING, Extent::StringBytes),
 
-            Self::Hash(Hash::Get(..)) => Extent::Named(1),
+            Self::Hash(Hash::Get(..)) => Extent::ByName(1),
             Self::Hash(Hash::GetMany(_, names)) | Self::Sorted(Sorted::Scores(_, names)) => {
-                Extent::Named(names.len())
+                Extent::ByName(names.len())
             }
 
             Self::Lists(Lists::Index(..)) => Extent::Ordered(Order::List, 1),
@@ -124,7 +124,7 @@ mod tests {
 
     /// Executes a read, and returns whether it exceeded `limit`.
     fn exceeds(store: &Store, command: &str, limit: &Limit) -> bool {
-        with_task(command, |task| task.read(store.reader(), limit, MOMENT).unwrap());
+        with_task(command, |task| task.read_unlocked(store.reader(), limit, MOMENT).unwrap());
         limit.is_exceeded()
     }
 

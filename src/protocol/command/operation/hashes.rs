@@ -1,6 +1,6 @@
 //! Hash operations. Each field is a cell, and its last write wins.
 //!
-//! Reads go through a `view` of the key. Its `named` lists the hash's fields as (name, value) pairs.
+//! Reads go through a `view` of the key. Its `names_and_values` lists the hash's fields as (name, value) pairs.
 
 use serde::{Deserialize, Serialize};
 
@@ -107,11 +107,11 @@ impl<'a> Hash<'a> {
             Self::Set(_, pairs) => Ok(Answer::count(set(cx, &key, pairs)?)),
             Self::SetMany(_, pairs) => set(cx, &key, pairs).map(|_| Answer::Ok),
             Self::SetAbsent(_, name, value) => {
-                let absent = read_field(cx, &key, name)?.is_none();
-                if absent {
+                let is_absent = read_field(cx, &key, name)?.is_none();
+                if is_absent {
                     set(cx, &key, &[(*name, *value)])?;
                 }
-                Ok(Answer::flag(absent))
+                Ok(Answer::flag(is_absent))
             }
             Self::Get(_, name) => {
                 read_hash(cx, &|view| Answer::bulk_or_nil(field_value(view, name)))
@@ -124,15 +124,16 @@ impl<'a> Hash<'a> {
             Self::Exists(_, name) => {
                 read_hash(cx, &|view| Answer::flag(field_value(view, name).is_some()))
             }
-            Self::Size(_) => read_hash(cx, &|view| Answer::count(view.count_of(Kind::Hash))),
-            Self::Names(_) => {
-                read_hash(cx, &|view| Answer::bulks(view.named(Kind::Hash).map(|(name, _)| name)))
-            }
-            Self::Values(_) => {
-                read_hash(cx, &|view| Answer::bulks(view.named(Kind::Hash).map(|(_, value)| value)))
-            }
+            Self::Size(_) => read_hash(cx, &|view| Answer::count(view.live_count(Kind::Hash))),
+            Self::Names(_) => read_hash(cx, &|view| {
+                Answer::bulks(view.names_and_values(Kind::Hash).map(|(name, _)| name))
+            }),
+            Self::Values(_) => read_hash(cx, &|view| {
+                Answer::bulks(view.names_and_values(Kind::Hash).map(|(_, value)| value))
+            }),
             Self::All(_) => read_hash(cx, &|view| {
-                let pairs = view.named(Kind::Hash).flat_map(|(name, value)| [name, value]);
+                let pairs =
+                    view.names_and_values(Kind::Hash).flat_map(|(name, value)| [name, value]);
                 Answer::collect_bounded(Answer::Map, pairs.map(Answer::bulk))
             }),
             Self::Length(_, name) => {
@@ -148,7 +149,7 @@ impl<'a> Hash<'a> {
             }
             Self::AddFloat(_, name, by) => {
                 let before = read_field(cx, &key, name)?.unwrap_or_else(|| b"0".to_vec());
-                let after = number::sum(&before, by).map_err(|error| match error {
+                let after = number::add_floats(&before, by).map_err(|error| match error {
                     FloatSumError::NotFloat => Refused::HashNotFloat,
                     FloatSumError::NotFinite => Refused::NotFinite,
                 })?;
@@ -156,8 +157,8 @@ impl<'a> Hash<'a> {
                 Ok(Answer::bulk(after))
             }
             Self::Random { count, values, .. } => random_fields(cx, &key, *count, *values),
-            Self::Scan(_, part) => {
-                read_hash(cx, &|view| part.answer(view, Kind::Hash, |value| Answer::bulk(value)))
+            Self::Scan(_, page) => {
+                read_hash(cx, &|view| page.scan_page(view, Kind::Hash, |value| Answer::bulk(value)))
             }
         }
     }
@@ -198,14 +199,14 @@ fn set(
 
 fn delete(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<Answer, Refused> {
     let names = part::dedup_names(names);
-    let (found, size) = cx.read_as(key, Kind::Hash, |view| {
+    let (found, field_count) = cx.read_as(key, Kind::Hash, |view| {
         let found = names.iter().copied().filter(|name| field_value(view, name).is_some());
-        (found.collect::<Vec<_>>(), view.count_of(Kind::Hash))
+        (found.collect::<Vec<_>>(), view.live_count(Kind::Hash))
     })?;
     for name in &found {
         cx.put(key, role::hash_field(name), Content::Tombstone);
     }
-    if !found.is_empty() && found.len() == size {
+    if !found.is_empty() && found.len() == field_count {
         cx.on_collection_emptied(key, Kind::Hash);
     }
     Ok(Answer::count(found.len()))
@@ -218,11 +219,11 @@ fn random_fields(
     count: Option<i64>,
     with_values: bool,
 ) -> Result<Answer, Refused> {
-    let size = cx.read_as(key, Kind::Hash, |view| match view.kind() {
-        Some(_) => view.count_of(Kind::Hash),
+    let field_count = cx.read_as(key, Kind::Hash, |view| match view.kind() {
+        Some(_) => view.live_count(Kind::Hash),
         None => 0,
     })?;
-    let indexes = part::choose_indexes(cx, size, count)?;
+    let indexes = part::choose_indexes(cx, field_count, count)?;
     cx.read_as(key, Kind::Hash, |view| {
         // The indexes refer to the order by the names' hashes, which is the same at every replica.
         let fields = view.ordered(Kind::Hash, Order::Hash);

@@ -231,18 +231,18 @@ impl<'a> Keys<'a> {
                 if from == to {
                     return Err(Refused::SameKey);
                 }
-                let copied = cx.kind(from).is_some() && (*replace || cx.kind(to).is_none());
-                if copied {
+                let should_copy = cx.kind(from).is_some() && (*replace || cx.kind(to).is_none());
+                if should_copy {
                     KeyCopy::of(cx, from).write(cx, to, "copy_to");
                 }
-                Answer::flag(copied)
+                Answer::flag(should_copy)
             }
-            Self::Expire { key, ends: expires, only } => expire(cx, key, *expires, *only),
+            Self::Expire { key, ends: expiry, only } => expire(cx, key, *expiry, *only),
             Self::Persist(key) => Answer::flag(cx.persist(key)),
             Self::TimeToLive { key, milliseconds } => {
-                let now = cx.ttl_start().0;
+                let ttl_start = cx.ttl_start().0;
                 expiry_answer(cx, key, |deadline| {
-                    in_reply_unit(deadline.saturating_sub(now), *milliseconds)
+                    in_reply_unit(deadline.saturating_sub(ttl_start), *milliseconds)
                 })
             }
             Self::ExpireTime { key, milliseconds } => {
@@ -254,11 +254,11 @@ impl<'a> Keys<'a> {
             }),
             Self::Memory(key) => cx.read(key, |view| match view.kind() {
                 None => Answer::Nil,
-                // `is_staged` is true in a script or transaction. A script may write this answer into a key, so in
+                // `is_staging` is true in a script or transaction. A script may write this answer into a key, so in
                 // strong mode every voter must get the same one. The real footprint differs between replicas, so use an
                 // upper bound that depends only on the visible cells.
-                Some(_) if cx.mode() == Mode::Strong && cx.is_staged() => {
-                    Answer::count(key.len() + view.bytes_max())
+                Some(_) if cx.mode() == Mode::Strong && cx.is_staging() => {
+                    Answer::count(key.len() + view.portable_memory_usage())
                 }
                 Some(_) => Answer::count(view.footprint()),
             }),
@@ -276,8 +276,9 @@ impl<'a> Keys<'a> {
                 }
             }
             Self::Versions(keys) => {
-                let version = |key: &Argument<'_>| Answer::Integer(cx.version(key).0.cast_signed());
-                Answer::Array(keys.iter().map(version).collect())
+                let watch_hash =
+                    |key: &Argument<'_>| Answer::Integer(cx.watch_hash(key).0.cast_signed());
+                Answer::Array(keys.iter().map(watch_hash).collect())
             }
             Self::Size => Answer::count(cx.key_count()),
             Self::Random => random_key(cx),
@@ -301,26 +302,28 @@ impl<'a> Keys<'a> {
 }
 
 /// Converts milliseconds to the reply's unit, rounding seconds to the nearest.
-fn in_reply_unit(time: u64, milliseconds: bool) -> u64 {
-    if milliseconds { time } else { time.saturating_add(500) / 1_000 }
+fn in_reply_unit(time_ms: u64, in_milliseconds: bool) -> u64 {
+    if in_milliseconds { time_ms } else { time_ms.saturating_add(500) / 1_000 }
 }
 
-/// Returns `time` applied to a key's deadline, -2 if the key does not exist, or -1 if it has no TTL.
-fn expiry_answer(cx: &Execution<'_>, key: &[u8], time: impl FnOnce(u64) -> u64) -> Answer {
+/// Returns `to_reply` applied to a key's deadline, -2 if the key does not exist, or -1 if it has no TTL.
+fn expiry_answer(cx: &Execution<'_>, key: &[u8], to_reply: impl FnOnce(u64) -> u64) -> Answer {
     cx.read(key, |view| match (view.kind(), view.deadline()) {
         (None, _) => Answer::Integer(-2),
         (_, None) => Answer::Integer(-1),
-        (_, Some(deadline)) => Answer::Integer(i64::try_from(time(deadline)).unwrap_or(i64::MAX)),
+        (_, Some(deadline)) => {
+            Answer::Integer(i64::try_from(to_reply(deadline)).unwrap_or(i64::MAX))
+        }
     })
 }
 
-fn expire(cx: &mut Execution<'_>, key: &[u8], expires: Ends, only: Only) -> Answer {
+fn expire(cx: &mut Execution<'_>, key: &[u8], expiry: Ends, only: Only) -> Answer {
     if cx.kind(key).is_none() {
         return Answer::Integer(0);
     }
-    let deadline = expires.deadline(cx);
-    let old = cx.read(key, |view| view.deadline());
-    let is_allowed = match (only, old) {
+    let deadline = expiry.deadline(cx);
+    let old_deadline = cx.read(key, |view| view.deadline());
+    let is_allowed = match (only, old_deadline) {
         (Only::Always, _) => true,
         (Only::Absent, old) => old.is_none(),
         (Only::Present, old) => old.is_some(),
@@ -363,7 +366,10 @@ pub(in crate::protocol::command) struct KeyCopy {
 
 impl KeyCopy {
     pub(in crate::protocol::command) fn of(cx: &Execution<'_>, key: &[u8]) -> Self {
-        cx.read(key, |view| Self { cells: view.copied(cx.origin()), deadline: view.deadline() })
+        cx.read(key, |view| Self {
+            cells: view.cells_for_copy(cx.origin()),
+            deadline: view.deadline(),
+        })
     }
 
     /// Replaces a key with the copy, and reports the keyspace event `event`.
@@ -393,27 +399,29 @@ impl KeyCopy {
 
 /// Executes `RANDOMKEY`.
 fn random_key(cx: &mut Execution<'_>) -> Answer {
-    // Outside a transaction or script (`is_staged`), try random slots of the store until one has a visible key.
-    if !cx.is_staged()
+    // Outside a transaction or script (`is_staging`), try random slots of the store until one has a visible key.
+    if !cx.is_staging()
         && let Some(store) = cx.store()
     {
         if cx.key_count() == 0 {
             return Answer::Nil;
         }
         let (database, now) = (cx.context.database, cx.now());
-        let name_in = |slot| {
-            let (stored, _) = store.visible_key_in(slot, now)?;
+        let name_of = |key_id| {
+            let (stored, _) = store.visible_key_by_id(key_id, now)?;
             let (key_database, name) = Database::split(&stored);
             (key_database == database).then(|| name.to_vec())
         };
         for _ in 0..RANDOM_DRAWS_MAX {
-            if let Some(name) = name_in(cx.random_below(store.slots())) {
+            if let Some(name) = name_of(cx.random_below(store.key_id_count())) {
                 return Answer::bulk(name);
             }
         }
         // Very few slots have a visible key, so take the next one from a random start.
-        let from = cx.random_below(store.slots());
-        return Answer::bulk_or_nil((from..store.slots()).chain(0..from).find_map(name_in));
+        let first_id = cx.random_below(store.key_id_count());
+        return Answer::bulk_or_nil(
+            (first_id..store.key_id_count()).chain(0..first_id).find_map(name_of),
+        );
     }
     // Slots cannot be used in a transaction or script. Its own new keys may not be in the store yet. And every voter
     // runs it, but has its keys in other slots, so the voters would pick different keys and use up different amounts of
@@ -439,8 +447,9 @@ fn collect_matching<T>(
     // A pattern that matches everything need not be tried.
     let pattern = pattern.filter(|pattern| pattern.0 != b"*");
     let result = walk(&mut |key, key_kind| {
-        let wanted = kind.is_none_or(|kind| key_kind.name().as_bytes().eq_ignore_ascii_case(&kind));
-        if wanted && pattern.is_none_or(|pattern| glob::matches(&pattern, key)) {
+        let has_wanted_kind =
+            kind.is_none_or(|kind| key_kind.name().as_bytes().eq_ignore_ascii_case(&kind));
+        if has_wanted_kind && pattern.is_none_or(|pattern| glob::matches(&pattern, key)) {
             bytes += key.len();
             if bytes <= ANSWER_BYTES_MAX {
                 names.push(Answer::bulk(key));

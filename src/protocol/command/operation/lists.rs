@@ -21,7 +21,7 @@ use super::execution::Execution;
 use super::{Answer, Argument, Mode, Refused, Why, part};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::number::span;
+use crate::protocol::model::number::index_range;
 use crate::protocol::model::role;
 use crate::protocol::model::role::ListPosition;
 use crate::protocol::store::Store;
@@ -35,12 +35,12 @@ const SPACING: i64 = 1 << 20;
 const RENUMBERED_SPACING_MIN: i64 = 1 << 8;
 
 /// The origin in the places of a copy. No real writer has it.
-const COPY_ORIGIN: Origin = Origin(0);
+const IMPORT_ORIGIN: Origin = Origin(0);
 
 /// The elements of a copy form *blocks*, within which they have the same number and differ in their index. A block ends
 /// at this many elements or bytes, because an insertion into it has to renumber the rest of the block.
-const COPY_BLOCK_ELEMENTS_MAX: u32 = 500;
-const COPY_BLOCK_BYTES_MAX: usize = 1 << 20;
+const IMPORT_BLOCK_ELEMENTS_MAX: u32 = 500;
+const IMPORT_BLOCK_BYTES_MAX: usize = 1 << 20;
 
 /// An end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -177,8 +177,8 @@ impl<'a> Lists<'a> {
                 Ok(Answer::NilArray)
             }
             Self::Range(key, start, end) => cx.read_as(key, Kind::List, |view| {
-                let span = span(*start, *end, length(view)).unwrap_or(0..0);
-                let in_range = view.elements().skip(span.start).take(span.len());
+                let span = index_range(*start, *end, length(view)).unwrap_or(0..0);
+                let in_range = view.list_elements().skip(span.start).take(span.len());
                 Answer::bulks(in_range.map(|(_, element)| element))
             }),
             Self::Length(key) => cx.read_as(key, Kind::List, |view| Answer::count(length(view))),
@@ -188,9 +188,9 @@ impl<'a> Lists<'a> {
             Self::Set(key, index, element) => {
                 let found = cx.read_as(key, Kind::List, |view| match view.kind() {
                     None => Err(Refused::NoKey),
-                    Some(_) => {
-                        element_at(view, *index).map(|(place, _)| place).ok_or(Refused::NoIndex)
-                    }
+                    Some(_) => element_at(view, *index)
+                        .map(|(position, _)| position)
+                        .ok_or(Refused::NoIndex),
                 })??;
                 cx.put(key, role::list_field(found), Content::from(&**element));
                 Ok(Answer::Ok)
@@ -199,38 +199,42 @@ impl<'a> Lists<'a> {
                 insert(cx, key, *before, pivot, element)
             }
             Self::Remove(key, count, element) => {
-                let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-                let wanted = if *count == 0 { usize::MAX } else { wanted };
+                let removed_max = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+                let removed_max = if *count == 0 { usize::MAX } else { removed_max };
                 let (found, len) = cx.read_as(key, Kind::List, |view| {
-                    let equal = |(_, candidate): &(ListPosition, &[u8])| *candidate == &**element;
-                    let elements = view.kind().map(|_| view.elements());
+                    let is_match =
+                        |(_, candidate): &(ListPosition, &[u8])| *candidate == &**element;
+                    let elements = view.kind().map(|_| view.list_elements());
                     let elements = elements.into_iter().flatten();
-                    let places: Vec<_> = if *count < 0 {
-                        elements.rev().filter(equal).take(wanted).collect()
+                    let positions: Vec<_> = if *count < 0 {
+                        elements.rev().filter(is_match).take(removed_max).collect()
                     } else {
-                        elements.filter(equal).take(wanted).collect()
+                        elements.filter(is_match).take(removed_max).collect()
                     };
-                    let places: Vec<_> = places.into_iter().map(|(place, _)| place).collect();
-                    (places, length(view))
+                    let positions: Vec<_> =
+                        positions.into_iter().map(|(position, _)| position).collect();
+                    (positions, length(view))
                 })?;
-                remove_places(cx, key, &found, len);
+                remove_elements(cx, key, &found, len);
                 Ok(Answer::count(found.len()))
             }
             Self::Trim(key, start, end) => {
                 let (trimmed, len) = cx.read_as(key, Kind::List, |view| {
                     let len = length(view);
-                    let kept = span(*start, *end, len).unwrap_or(0..0);
-                    let left = view.elements().take(kept.start);
-                    let right = view.elements().rev().take(len - kept.end);
-                    (left.chain(right).map(|(place, _)| place).collect::<Vec<_>>(), len)
+                    let kept = index_range(*start, *end, len).unwrap_or(0..0);
+                    let left = view.list_elements().take(kept.start);
+                    let right = view.list_elements().rev().take(len - kept.end);
+                    (left.chain(right).map(|(position, _)| position).collect::<Vec<_>>(), len)
                 })?;
-                remove_places(cx, key, &trimmed, len);
+                remove_elements(cx, key, &trimmed, len);
                 Ok(Answer::Ok)
             }
-            Self::Move { from, to, from_end, to_end } => move_one(cx, from, to, *from_end, *to_end),
+            Self::Move { from, to, from_end, to_end } => {
+                move_element(cx, from, to, *from_end, *to_end)
+            }
             Self::Position { key, element, rank, count, compared_max } => {
                 cx.read_as(key, Kind::List, |view| {
-                    find_positions(view, element, *rank, *count, *compared_max)
+                    find_indexes(view, element, *rank, *count, *compared_max)
                 })
             }
         }
@@ -238,24 +242,24 @@ impl<'a> Lists<'a> {
 }
 
 fn length(view: VisibleKey<'_>) -> usize {
-    view.kind().map_or(0, |_| view.count_of(Kind::List))
+    view.kind().map_or(0, |_| view.live_count(Kind::List))
 }
 
 /// Returns the element at a list index, which counts from the end if it is negative.
 fn element_at(view: VisibleKey<'_>, index: i64) -> Option<(ListPosition, &[u8])> {
     let length = length(view);
-    let span = span(index, index, length).filter(|_| index >= -(length as i64))?;
+    let span = index_range(index, index, length).filter(|_| index >= -(length as i64))?;
     // Walk from the nearer end.
     if span.start < length / 2 {
-        view.elements().nth(span.start)
+        view.list_elements().nth(span.start)
     } else {
-        view.elements().nth_back(length - 1 - span.start)
+        view.list_elements().nth_back(length - 1 - span.start)
     }
 }
 
 /// Returns the number for the next push at `end`.
 fn next_push_number(view: VisibleKey<'_>, end: End) -> i64 {
-    let mut elements = view.elements();
+    let mut elements = view.list_elements();
     let outermost = match end {
         _ if view.kind().is_none() => None,
         End::Left => elements.next(),
@@ -263,8 +267,8 @@ fn next_push_number(view: VisibleKey<'_>, end: End) -> i64 {
     };
     // The first `LPUSH` takes a negative number, so that a place's sign shows which end was pushed to. Keyspace events
     // use it to tell `lpush` from `rpush`.
-    let first = if end == End::Left { -SPACING } else { 0 };
-    outermost.map_or(first, |(place, _)| next_number_towards(place.number, end))
+    let first_number = if end == End::Left { -SPACING } else { 0 };
+    outermost.map_or(first_number, |(position, _)| next_number_towards(position.number, end))
 }
 
 /// Returns the number that is `SPACING` further towards `end` than `number`.
@@ -292,40 +296,48 @@ fn push(
         cx.prepare_new_key(key);
     }
     if cx.context.is_copy && end == End::Right {
-        append_copy(cx, key, elements, number);
+        append_imported(cx, key, elements, number);
         return Ok(old_length + elements.len());
     }
     let origin = cx.origin();
-    let last = elements.len().saturating_sub(1);
-    let first_index = first_place_index(cx) as usize;
+    let last_offset = elements.len().saturating_sub(1);
+    let first_index = first_position_index(cx) as usize;
     for (argument_index, element) in elements.iter().enumerate() {
         // `LPUSH a b` puts `b` before `a`.
-        let offset = if end == End::Left { last - argument_index } else { argument_index };
+        let offset = if end == End::Left { last_offset - argument_index } else { argument_index };
         let index = u32::try_from(first_index + offset).unwrap_or(u32::MAX);
-        let place = ListPosition { number, origin, index };
-        cx.put(key, role::list_field(place), Content::from(&**element));
+        let position = ListPosition { number, origin, index };
+        cx.put(key, role::list_field(position), Content::from(&**element));
     }
     Ok(old_length + elements.len())
 }
 
 /// Appends elements of a copy, at places that do not depend on how the copy is divided into pushes. `next_number` is
 /// the number that a push at the list's end would take.
-fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], next_number: i64) {
+fn append_imported(
+    cx: &mut Execution<'_>,
+    key: &[u8],
+    elements: &[Argument<'_>],
+    next_number: i64,
+) {
     // If the list ends with a block of the copy, continue that block: get its number, next index and size.
     let last_block = cx.read(key, |view| {
-        let (last, _) =
-            view.elements().next_back().filter(|(place, _)| place.origin == COPY_ORIGIN)?;
-        let block = view.elements().rev().take_while(|(place, _)| place.number == last.number);
+        let (last, _) = view
+            .list_elements()
+            .next_back()
+            .filter(|(position, _)| position.origin == IMPORT_ORIGIN)?;
+        let block =
+            view.list_elements().rev().take_while(|(position, _)| position.number == last.number);
         let bytes: usize = block.map(|(_, element)| element.len()).sum();
         Some((last.number, last.index.saturating_add(1), bytes))
     });
     let (mut number, mut index, mut bytes) = last_block.unwrap_or((next_number, 0, 0));
     for element in elements {
-        if index >= COPY_BLOCK_ELEMENTS_MAX || bytes >= COPY_BLOCK_BYTES_MAX {
+        if index >= IMPORT_BLOCK_ELEMENTS_MAX || bytes >= IMPORT_BLOCK_BYTES_MAX {
             (number, index, bytes) = (next_number_towards(number, End::Right), 0, 0);
         }
-        let place = ListPosition { number, origin: COPY_ORIGIN, index };
-        cx.put(key, role::list_field(place), Content::from(&**element));
+        let position = ListPosition { number, origin: IMPORT_ORIGIN, index };
+        cx.put(key, role::list_field(position), Content::from(&**element));
         (index, bytes) = (index + 1, bytes + element.len());
     }
 }
@@ -336,21 +348,22 @@ fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], ne
 /// element. The new element may get the old one's number and origin. If it also got the same index, B's tombstone could
 /// remove it. So in eventual mode the index is a hash of the store's newest stamp, which differs for each write. In
 /// strong mode it is 0, because the log's pops are never concurrent.
-fn first_place_index(cx: &Execution<'_>) -> u32 {
-    let newest = cx.store().filter(|_| cx.mode() == Mode::Eventual).and_then(Store::newest);
-    newest.map_or(0, |stamp| {
+fn first_position_index(cx: &Execution<'_>) -> u32 {
+    let newest_stamp =
+        cx.store().filter(|_| cx.mode() == Mode::Eventual).and_then(Store::greatest_client_stamp);
+    newest_stamp.map_or(0, |stamp| {
         let numbers = [stamp.lamport.0, stamp.origin.0].map(u64::to_le_bytes);
         // Drop one bit, to leave room for the indexes of the push's other elements.
         XxHash3_64::oneshot(numbers.as_flattened()) as u32 >> 1
     })
 }
 
-/// Removes the elements at `places`, given the list's current length.
-fn remove_places(cx: &mut Execution<'_>, key: &[u8], places: &[ListPosition], len: usize) {
-    for place in places {
-        cx.put(key, role::list_field(*place), Content::Tombstone);
+/// Removes the elements at `positions`, given the list's current length.
+fn remove_elements(cx: &mut Execution<'_>, key: &[u8], positions: &[ListPosition], len: usize) {
+    for position in positions {
+        cx.put(key, role::list_field(*position), Content::Tombstone);
     }
-    if !places.is_empty() && places.len() == len {
+    if !positions.is_empty() && positions.len() == len {
         cx.on_collection_emptied(key, Kind::List);
     }
 }
@@ -359,22 +372,22 @@ fn pop(cx: &mut Execution<'_>, key: &[u8], end: End, count: u64) -> Result<Vec<V
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let (popped, len) = cx.read_as(key, Kind::List, |view| {
         let len = length(view);
-        let to_owned = |(place, element): (ListPosition, &[u8])| (place, element.to_vec());
+        let to_owned = |(position, element): (ListPosition, &[u8])| (position, element.to_vec());
         let count = count.min(len);
         let popped: Vec<_> = match end {
-            End::Left => view.elements().take(count).collect(),
-            End::Right => view.elements().rev().take(count).collect(),
+            End::Left => view.list_elements().take(count).collect(),
+            End::Right => view.list_elements().rev().take(count).collect(),
         };
         part::check_answer_size(popped.iter().map(|(_, element)| *element))?;
         Ok((popped.into_iter().map(to_owned).collect::<Vec<_>>(), len))
     })??;
-    let places: Vec<_> = popped.iter().map(|(place, _)| *place).collect();
-    remove_places(cx, key, &places, len);
+    let positions: Vec<_> = popped.iter().map(|(position, _)| *position).collect();
+    remove_elements(cx, key, &positions, len);
     Ok(popped.into_iter().map(|(_, element)| element).collect())
 }
 
 /// Executes `LMOVE`.
-fn move_one(
+fn move_element(
     cx: &mut Execution<'_>,
     from: &[u8],
     to: &[u8],
@@ -387,20 +400,20 @@ fn move_one(
     }
     // Check the destination's type before anything is written.
     cx.read_as(to, Kind::List, |_| ())?;
-    let (place, element, len) = cx
+    let (position, element, len) = cx
         .read_as(from, Kind::List, |view| {
-            let mut elements = view.elements();
+            let mut elements = view.list_elements();
             let outermost =
                 if from_end == End::Left { elements.next() } else { elements.next_back() };
-            outermost.map(|(place, element)| (place, element.to_vec(), length(view)))
+            outermost.map(|(position, element)| (position, element.to_vec(), length(view)))
         })?
         .ok_or(Refused::NoKey)?;
     // Push before removing, so that rotating a list of one element never empties it.
     let only_if_present = false;
     push(cx, to, &[Argument(&element)], to_end, only_if_present)?;
     // If `from` and `to` are one list, the push has just added an element, so this removal cannot empty it. Pass a
-    // length that keeps `remove_places` from treating it as emptied.
-    remove_places(cx, from, &[place], if from == to { usize::MAX } else { len });
+    // length that keeps `remove_elements` from treating it as emptied.
+    remove_elements(cx, from, &[position], if from == to { usize::MAX } else { len });
     Ok(Answer::Bulk(element))
 }
 
@@ -414,7 +427,7 @@ fn insert(
 ) -> Result<Answer, Refused> {
     let found = cx.read_as(key, Kind::List, |view| {
         view.kind()?;
-        let pivot_index = view.elements().position(|(_, candidate)| candidate == pivot);
+        let pivot_index = view.list_elements().position(|(_, candidate)| candidate == pivot);
         Some((pivot_index, length(view)))
     })?;
     let Some((pivot_index, len)) = found else { return Ok(Answer::Integer(0)) };
@@ -429,39 +442,39 @@ fn insert(
     // get new numbers too: as few as make enough room. `moved` lists them. The new element and the moved ones then get
     // numbers that are `gap` apart, counting from the left neighbour's.
     let (left_number, gap, moved) = cx.read(key, |view| {
-        let mut elements = view.elements().skip(new_index - 1);
-        let left_number = elements.next().map_or(0, |(place, _)| place.number);
+        let mut elements = view.list_elements().skip(new_index - 1);
+        let left_number = elements.next().map_or(0, |(position, _)| position.number);
         let mut moved = Vec::new();
-        for (place, element) in elements {
+        for (position, element) in elements {
             // See whether this element can keep its number, if the new and the moved elements are spread evenly between
             // the left neighbour and it.
-            let gap = place.number.saturating_sub(left_number) / (moved.len() as i64 + 2);
+            let gap = position.number.saturating_sub(left_number) / (moved.len() as i64 + 2);
             if gap >= RENUMBERED_SPACING_MIN || gap > 0 && moved.is_empty() {
                 return (left_number, gap, moved);
             }
-            moved.push((place, element.to_vec()));
+            moved.push((position, element.to_vec()));
         }
         // All following elements move, so there is unlimited room.
         (left_number, SPACING, moved)
     });
     // If an element moves into a place that another one vacates, its value replaces the tombstone.
-    let mut places: BTreeMap<_, _> =
-        moved.iter().map(|(place, _)| (*place, Content::Tombstone)).collect();
+    let mut new_cells: BTreeMap<_, _> =
+        moved.iter().map(|(position, _)| (*position, Content::Tombstone)).collect();
     let elements = moved.into_iter().map(|(_, element)| element);
-    let (origin, index, mut number) = (cx.origin(), first_place_index(cx), left_number);
+    let (origin, index, mut number) = (cx.origin(), first_position_index(cx), left_number);
     for element in std::iter::once(element.to_vec()).chain(elements) {
         number = number.saturating_add(gap);
-        places.insert(ListPosition { number, origin, index }, element.into());
+        new_cells.insert(ListPosition { number, origin, index }, element.into());
     }
-    for (place, content) in places {
-        cx.put(key, role::list_field(place), content);
+    for (position, content) in new_cells {
+        cx.put(key, role::list_field(position), content);
     }
     Ok(Answer::count(len + 1))
 }
 
 /// Executes `LPOS`. It compares at most `compared_max` elements, from the end if `rank` is negative, and skips the
 /// matches before match number `rank`.
-fn find_positions(
+fn find_indexes(
     view: VisibleKey<'_>,
     element: &[u8],
     rank: i64,
@@ -473,18 +486,19 @@ fn find_positions(
         0 => usize::MAX,
         limit => usize::try_from(limit).unwrap_or(usize::MAX),
     };
-    let skipped = usize::try_from(rank.unsigned_abs()).unwrap_or(usize::MAX).saturating_sub(1);
-    let wanted = count.map_or(1, zero_as_unlimited);
-    let equal = |(_, (_, candidate)): &(usize, (ListPosition, &[u8]))| *candidate == element;
-    let compared = zero_as_unlimited(compared_max);
-    let elements = view.elements().take(len);
+    let skipped_count =
+        usize::try_from(rank.unsigned_abs()).unwrap_or(usize::MAX).saturating_sub(1);
+    let wanted_count = count.map_or(1, zero_as_unlimited);
+    let is_match = |(_, (_, candidate)): &(usize, (ListPosition, &[u8]))| *candidate == element;
+    let compared_limit = zero_as_unlimited(compared_max);
+    let elements = view.list_elements().take(len);
     let found: Vec<_> = if rank < 0 {
         let elements: Vec<_> = elements.enumerate().collect();
-        let backwards = elements.into_iter().rev().take(compared).filter(equal);
-        backwards.skip(skipped).take(wanted).map(|(index, _)| index).collect()
+        let backwards = elements.into_iter().rev().take(compared_limit).filter(is_match);
+        backwards.skip(skipped_count).take(wanted_count).map(|(index, _)| index).collect()
     } else {
-        let numbered = elements.enumerate().take(compared).filter(equal);
-        numbered.skip(skipped).take(wanted).map(|(index, _)| index).collect()
+        let numbered = elements.enumerate().take(compared_limit).filter(is_match);
+        numbered.skip(skipped_count).take(wanted_count).map(|(index, _)| index).collect()
     };
     match count {
         None => found.first().map_or(Answer::Nil, |index| Answer::count(*index)),

@@ -103,7 +103,7 @@ const INITIAL_CAPACITY: usize = 192;
 /// The first byte of the short encoding of a `SET` that has no options and a key of up to 255 bytes. It is the one byte
 /// that MessagePack never uses, and is followed by the key's length in one byte, the key and the value. In MessagePack,
 /// the names of four enum variants would take a fifth of a typical entry, and every voter would have to parse them.
-const PLAIN_SET: u8 = 0xc1;
+const PLAIN_SET_TAG: u8 = 0xc1;
 
 /// One argument of an operation, as borrowed bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -358,17 +358,17 @@ impl<'a> Operation<'a> {
             && matches!((expiry, when, get), (Expiry::None, When::Always, false))
             && let Ok(length) = u8::try_from(key.len())
         {
-            return [&[PLAIN_SET, length], key.0, value.0].concat();
+            return [&[PLAIN_SET_TAG, length], key.0, value.0].concat();
         }
         let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
         msgpack::append(&mut bytes, self);
         bytes
     }
 
-    /// Returns the key and value of a `SET` in its short encoding (`PLAIN_SET`), the only one that is not MessagePack.
+    /// Returns the key and value of a `SET` in its short encoding (`PLAIN_SET_TAG`), the only one that is not MessagePack.
     #[inline]
-    pub(crate) fn plain_set(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-        let [PLAIN_SET, length, rest @ ..] = bytes else { return None };
+    pub(crate) fn decode_plain_set(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+        let [PLAIN_SET_TAG, length, rest @ ..] = bytes else { return None };
         rest.split_at_checked(usize::from(*length))
     }
 
@@ -378,7 +378,7 @@ impl<'a> Operation<'a> {
     /// If the bytes are not exactly one operation. Memory is allocated only for data that is actually present.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        if let Some((key, value)) = Self::plain_set(bytes) {
+        if let Some((key, value)) = Self::decode_plain_set(bytes) {
             return Ok(Self::set(key, value, Expiry::None));
         }
         let mut rest = bytes;
@@ -457,19 +457,19 @@ pub(super) fn perform_in_any_mode(
         Operation::Sorted(operation) => operation.perform(cx),
         Operation::Batch { watched, operations } => {
             let is_unchanged =
-                |(key, version): &(Argument<'_>, Version)| cx.version(key) == *version;
+                |(key, watch_hash): &(Argument<'_>, Version)| cx.watch_hash(key) == *watch_hash;
             if !watched.iter().all(is_unchanged) {
                 return Ok(Answer::NilArray);
             }
             // Let each operation read the writes of the earlier ones.
-            cx.stage();
-            let steps = operations.iter().map(|operation| {
+            cx.start_staging();
+            let commands = operations.iter().map(|operation| {
                 let perform = move |cx: &mut Execution<'_>| {
                     perform_in_any_mode(cx, operation).unwrap_or_else(Answer::Refused)
                 };
                 (Some(operation), operation.is_write(), perform)
             });
-            perform_transaction(cx, steps)
+            perform_transaction(cx, commands)
         }
     }
 }
@@ -481,12 +481,13 @@ pub(super) fn perform_in_any_mode(
 /// Each item is the step's operation (if it has one), whether it writes, and the function that executes it.
 pub(super) fn perform_transaction<'s>(
     cx: &mut Execution<'_>,
-    steps: impl ExactSizeIterator<
+    commands: impl ExactSizeIterator<
         Item = (Option<&'s Operation<'s>>, bool, impl FnOnce(&mut Execution<'_>) -> Answer),
     >,
 ) -> Result<Answer, Refused> {
-    let (mut answers, mut answer_bytes, mut scan_bytes) = (Vec::with_capacity(steps.len()), 0, 0);
-    for (operation, is_write, perform) in steps {
+    let (mut answers, mut answer_bytes, mut scan_bytes) =
+        (Vec::with_capacity(commands.len()), 0, 0);
+    for (operation, is_write, perform) in commands {
         let answer = match operation {
             // The keys of a `SCAN` page differ between replicas. If their size counted towards the limit on answers,
             // one voter could refuse a transaction that another applies. Scans therefore have a separate limit, past

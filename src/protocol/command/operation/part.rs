@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::answer::CHOSEN_MAX;
+use super::answer::RANDOM_CHOICES_MAX;
 use super::execution::Execution;
 use super::{ANSWER_BYTES_MAX, Answer, Argument, Refused};
 use crate::protocol::model::glob;
-use crate::protocol::store::{Kind, Order, VisibleKey, hash};
+use crate::protocol::store::{Kind, Order, VisibleKey, scan_hash};
 
 /// The maximum size of a scan page, give or take one member, regardless of its `COUNT` hint.
 const PAGE_BYTES: usize = 16 * 1024 * 1024;
@@ -33,32 +33,33 @@ pub struct Part<'a> {
 impl Part<'_> {
     /// Returns the next cursor and the page's members, each followed by its value or score. `value_answer` builds that
     /// from a cell's bytes, or returns [`Answer::Nil`] to omit it.
-    pub(super) fn answer(
+    pub(super) fn scan_page(
         &self,
         view: VisibleKey<'_>,
         kind: Kind,
         value_answer: impl Fn(&[u8]) -> Answer,
     ) -> Answer {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).max(1);
-        let (mut items, mut next_cursor, mut examined, mut previous) = (Vec::new(), 0, 0, None);
+        let (mut items, mut next_cursor, mut examined_count, mut previous_member) =
+            (Vec::new(), 0, 0, None);
         let mut bytes = 0;
         // Sorting a large key by hash takes long. So `of_scan` may split the range of hashes into consecutive slices,
         // which are sorted separately, and only when a page reaches them.
-        let orders = Order::of_scan(view.count_of(kind), count, self.cursor);
-        'page: for members in orders.filter_map(|by| view.ordered(kind, by)) {
-            let first_index = members.before_hash(kind, self.cursor);
+        let hash_slices = Order::of_scan(view.live_count(kind), count, self.cursor);
+        'page: for members in hash_slices.filter_map(|slice| view.ordered(kind, slice)) {
+            let first_index = members.count_before_hash(kind, self.cursor);
             for (member, content) in members.part(first_index..members.len()) {
                 // A set member has one cell for each origin that added it. List it only once.
-                if previous == Some(member) {
+                if previous_member == Some(member) {
                     continue;
                 }
-                let is_full = examined >= count || bytes >= PAGE_BYTES;
+                let is_full = examined_count >= count || bytes >= PAGE_BYTES;
                 // The cursor cannot point between two members with the same hash, so a page must not end there.
-                if is_full && previous.map(hash) != Some(hash(member)) {
-                    next_cursor = hash(member);
+                if is_full && previous_member.map(scan_hash) != Some(scan_hash(member)) {
+                    next_cursor = scan_hash(member);
                     break 'page;
                 }
-                (examined, previous) = (examined + 1, Some(member));
+                (examined_count, previous_member) = (examined_count + 1, Some(member));
                 if self.pattern.is_none_or(|pattern| glob::matches(&pattern, member)) {
                     bytes += member.len() + content.len();
                     items.push(Answer::bulk(member));
@@ -112,7 +113,7 @@ pub(super) fn choose_indexes(
     }
     let count = count.unwrap_or(1);
     if count < 0 {
-        if count < -CHOSEN_MAX {
+        if count < -RANDOM_CHOICES_MAX {
             return Err(Refused::TooMany);
         }
         return Ok((count..0).map(|_| cx.random_below(size)).collect());

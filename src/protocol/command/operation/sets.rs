@@ -172,8 +172,8 @@ impl<'a> Sets<'a> {
                 let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
                 Answer::count(if limit == 0 { size } else { size.min(limit) })
             }
-            Self::Scan(key, part) => {
-                cx.read_as(key, Kind::Set, |view| part.answer(view, Kind::Set, |_| Answer::Nil))?
+            Self::Scan(key, page) => {
+                cx.read_as(key, Kind::Set, |view| page.scan_page(view, Kind::Set, |_| Answer::Nil))?
             }
         })
     }
@@ -236,9 +236,9 @@ fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usi
         let is_absent = view.kind().is_none();
         // Returns this origin's field for a member, and whether any origin has added the member.
         let find = |name: &Argument<'_>| {
-            let own_field = role::set_name(name, origin);
+            let own_field = role::set_field_buf(name, origin);
             let has_any_add = || view.has_member(role::set_prefix_of(own_field.as_bytes()));
-            let is_member = view.has(own_field.as_bytes()) || !is_absent && has_any_add();
+            let is_member = view.has_field(own_field.as_bytes()) || !is_absent && has_any_add();
             (own_field, is_member)
         };
         (names.iter().map(find).collect::<SmallVec<[_; 1]>>(), is_absent)
@@ -246,15 +246,15 @@ fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usi
     if is_absent {
         cx.prepare_new_key(key);
     }
-    let mut added = 0;
+    let mut added_count = 0;
     for (own_field, is_member) in found {
-        added += usize::from(!is_member);
+        added_count += usize::from(!is_member);
         // Write an existing member again, so that it survives a concurrent removal.
-        if !is_member || cx.must_merge() {
+        if !is_member || cx.may_have_concurrent_writes() {
             cx.put(key, own_field.field(), Content::from(&b""[..]));
         }
     }
-    Ok(added)
+    Ok(added_count)
 }
 
 /// Removes members, and returns how many existed.
@@ -269,25 +269,25 @@ fn remove_distinct(
     names: &[Argument<'_>],
 ) -> Result<usize, Refused> {
     // Find the cells of each member that exists: one for each origin that added it.
-    let (found, mut cells_left) = cx.read_as(key, Kind::Set, |view| {
+    let (adds_by_member, mut cells_left) = cx.read_as(key, Kind::Set, |view| {
         let is_absent = view.kind().is_none();
         let names = names.iter().filter(|_| !is_absent);
         let adds = names.map(|name| {
             let prefix = role::set_prefix(name);
-            let adds = view.adds(&prefix);
+            let adds = view.add_dots(&prefix);
             adds.collect::<Vec<(Field, Dot)>>()
         });
-        let found: Vec<_> = adds.filter(|adds| !adds.is_empty()).collect();
-        (found, view.count_of(Kind::Set))
+        let adds_by_member: Vec<_> = adds.filter(|adds| !adds.is_empty()).collect();
+        (adds_by_member, view.live_count(Kind::Set))
     })?;
-    for (field, dot) in found.iter().flatten() {
+    for (field, dot) in adds_by_member.iter().flatten() {
         cx.put_replacing(key, field.clone(), Content::Tombstone, Some(*dot));
         cells_left = cells_left.saturating_sub(1);
     }
-    if !found.is_empty() && cells_left == 0 {
+    if !adds_by_member.is_empty() && cells_left == 0 {
         cx.on_collection_emptied(key, Kind::Set);
     }
-    Ok(found.len())
+    Ok(adds_by_member.len())
 }
 
 /// Returns randomly chosen members: one without a `count`, up to `count` distinct ones, or for a negative count exactly
@@ -297,12 +297,12 @@ fn random_members(
     key: &[u8],
     count: Option<i64>,
 ) -> Result<Vec<Vec<u8>>, Refused> {
-    let (size, cells) = cx.read_as(key, Kind::Set, |view| match view.kind() {
-        Some(_) => (view.set_size(), view.count_of(Kind::Set)),
+    let (member_count, cell_count) = cx.read_as(key, Kind::Set, |view| match view.kind() {
+        Some(_) => (view.set_size(), view.live_count(Kind::Set)),
         None => (0, 0),
     })?;
-    let indexes = part::choose_indexes(cx, size, count)?;
-    if size != cells {
+    let indexes = part::choose_indexes(cx, member_count, count)?;
+    if member_count != cell_count {
         // Some members were added by several origins and have several cells, so cell indexes are not member indexes.
         // Choose from a list of all members instead.
         let all: Vec<_> = members(cx, key)?.into_iter().collect();
@@ -322,8 +322,8 @@ fn copy_names<'a>(names: impl Iterator<Item = &'a [u8]> + Clone) -> Result<Vec<V
 }
 
 fn pop(cx: &mut Execution<'_>, key: &[u8], count: Option<u64>) -> Result<Answer, Refused> {
-    let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-    let chosen = random_members(cx, key, Some(wanted))?;
+    let wanted_count = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
+    let chosen = random_members(cx, key, Some(wanted_count))?;
     let names: Vec<_> = chosen.iter().map(|name| Argument(name)).collect();
     remove_distinct(cx, key, &names)?;
     Ok(match count {

@@ -9,9 +9,9 @@ use super::execution::{Execution, check_names};
 use super::part::Part;
 use super::{Answer, Argument, Refused, When, Why, part};
 use crate::protocol::model::cell::{Content, Field};
-use crate::protocol::model::number::span;
+use crate::protocol::model::number::index_range;
 use crate::protocol::model::role;
-use crate::protocol::store::{Edge, Kind, Order, Ordered, VisibleKey};
+use crate::protocol::store::{Kind, Order, Ordered, ScoreEdge, VisibleKey};
 
 /// A bound of a range of scores.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -197,7 +197,7 @@ impl<'a> Sorted<'a> {
                 )
             }),
             Self::Size(key) => cx.read_as(key, Kind::Sorted, |view| {
-                Answer::count(view.kind().map_or(0, |_| view.count_of(Kind::Sorted)))
+                Answer::count(view.kind().map_or(0, |_| view.live_count(Kind::Sorted)))
             }),
             Self::Count(key, by) => cx.read_as(key, Kind::Sorted, |view| {
                 let (reverse, limit) = (false, None);
@@ -233,7 +233,7 @@ impl<'a> Sorted<'a> {
                         return if *with_score { Answer::NilArray } else { Answer::Nil };
                     };
                     let members = Members::of(view);
-                    let ascending_rank = members.count_before(score, Edge::At(member));
+                    let ascending_rank = members.count_before(score, ScoreEdge::At(member));
                     let rank =
                         if *reverse { members.len() - 1 - ascending_rank } else { ascending_rank };
                     if *with_score {
@@ -244,12 +244,15 @@ impl<'a> Sorted<'a> {
                 })
             }
             Self::Pop { key, greatest, count } => {
-                let wanted = usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX);
+                let pop_count = usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX);
                 let popped = cx.read_as(key, Kind::Sorted, |view| {
                     let members = Members::of(view);
-                    let wanted = wanted.min(members.len());
-                    let ranks =
-                        if *greatest { members.len() - wanted..members.len() } else { 0..wanted };
+                    let pop_count = pop_count.min(members.len());
+                    let ranks = if *greatest {
+                        members.len() - pop_count..members.len()
+                    } else {
+                        0..pop_count
+                    };
                     let popped = members.in_ranks(ranks, *greatest);
                     part::check_answer_size(popped.iter().map(|(_, member)| *member))?;
                     let owned = |(score, member): (f64, &[u8])| (score, member.to_vec());
@@ -267,7 +270,7 @@ impl<'a> Sorted<'a> {
             }
             Self::Random { key, count, scores } => {
                 let size = cx.read_as(key, Kind::Sorted, |view| {
-                    view.kind().map_or(0, |_| view.count_of(Kind::Sorted))
+                    view.kind().map_or(0, |_| view.live_count(Kind::Sorted))
                 })?;
                 let indexes = part::choose_indexes(cx, size, *count)?;
                 cx.read_as(key, Kind::Sorted, |view| {
@@ -278,12 +281,12 @@ impl<'a> Sorted<'a> {
                     }
                 })
             }
-            Self::Scan(key, part) => cx.read_as(key, Kind::Sorted, |view| {
+            Self::Scan(key, page) => cx.read_as(key, Kind::Sorted, |view| {
                 // Redis writes scores as text here, in both versions of its protocol.
                 let score = |value: &[u8]| {
                     Answer::bulk(crate::protocol::model::number::score(role::score(value)))
                 };
-                part.answer(view, Kind::Sorted, score)
+                page.scan_page(view, Kind::Sorted, score)
             }),
         }
     }
@@ -297,35 +300,35 @@ impl<'a> Sorted<'a> {
         // Apply the pairs in order, as Redis does: with `GT`, a member that is given twice gets the greater score.
         let mut new_scores = BTreeMap::new();
         let (mut new_count, mut changed_count, mut last_score) = (0, 0, None);
-        for &(name, wanted) in pairs {
-            let stored = cx.read_as(key, Kind::Sorted, |view| score(view, &name))?;
-            let old = new_scores.get(&name).copied().or(stored);
-            let wanted = match (increment, old) {
-                (true, Some(old)) => old + wanted,
-                _ => wanted,
+        for &(name, given_score) in pairs {
+            let stored_score = cx.read_as(key, Kind::Sorted, |view| score(view, &name))?;
+            let old_score = new_scores.get(&name).copied().or(stored_score);
+            let new_score = match (increment, old_score) {
+                (true, Some(old)) => old + given_score,
+                _ => given_score,
             };
-            if wanted.is_nan() {
+            if new_score.is_nan() {
                 return Err(Refused::NotScore);
             }
-            let allowed = match (when, old) {
+            let is_allowed = match (when, old_score) {
                 (When::Absent, Some(_)) | (When::Present, None) => false,
                 (_, Some(old)) => match toward {
                     Toward::Any => true,
-                    Toward::Greater => wanted > old,
-                    Toward::Less => wanted < old,
+                    Toward::Greater => new_score > old,
+                    Toward::Less => new_score < old,
                 },
                 _ => true,
             };
-            if !allowed {
+            if !is_allowed {
                 continue;
             }
-            last_score = Some(wanted);
-            new_count += usize::from(old.is_none());
-            changed_count += usize::from(old != Some(wanted));
-            // If concurrent writes are possible (`must_merge`), write even an unchanged score. It then gets a new
+            last_score = Some(new_score);
+            new_count += usize::from(old_score.is_none());
+            changed_count += usize::from(old_score != Some(new_score));
+            // If concurrent writes are possible (`may_have_concurrent_writes`), write even an unchanged score. It then gets a new
             // stamp, and wins over an older score that another node has written but this one has not seen yet.
-            if old != Some(wanted) || cx.must_merge() {
-                new_scores.insert(name, wanted);
+            if old_score != Some(new_score) || cx.may_have_concurrent_writes() {
+                new_scores.insert(name, new_score);
             }
         }
         if !new_scores.is_empty() {
@@ -353,7 +356,7 @@ fn put(cx: &mut Execution<'_>, key: &[u8], member: &[u8], score: f64) {
 
 /// Removes members, which must exist and be distinct.
 fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
-    let size = cx.read(key, |view| view.count_of(Kind::Sorted));
+    let size = cx.read(key, |view| view.live_count(Kind::Sorted));
     for member in members {
         cx.put(key, role::sorted_field(member), Content::Tombstone);
     }
@@ -381,8 +384,8 @@ impl<'a> Members<'a> {
     }
 
     /// Counts the members before a point in the order: `edge` locates that point among the members with `score`.
-    fn count_before(&self, score: f64, edge: Edge<'_>) -> usize {
-        self.0.as_ref().map_or(0, |members| members.before_score(score, edge))
+    fn count_before(&self, score: f64, edge: ScoreEdge<'_>) -> usize {
+        self.0.as_ref().map_or(0, |members| members.count_before_score(score, edge))
     }
 
     fn at_ranks(&self, ranks: &[usize]) -> Vec<(f64, &'a [u8])> {
@@ -412,27 +415,35 @@ impl<'a> Members<'a> {
         let len = self.len();
         let (from, to) = match by {
             By::Rank(start, end) => {
-                let span = span(*start, *end, len).unwrap_or(0..0);
+                let span = index_range(*start, *end, len).unwrap_or(0..0);
                 return Some(if reverse { len - span.end..len - span.start } else { span });
             }
             By::Score(min, max) => {
-                let from =
-                    self.count_before(min.at, if min.open { Edge::Last } else { Edge::First });
-                (from, self.count_before(max.at, if max.open { Edge::First } else { Edge::Last }))
+                let from = self.count_before(
+                    min.at,
+                    if min.open { ScoreEdge::Last } else { ScoreEdge::First },
+                );
+                (
+                    from,
+                    self.count_before(
+                        max.at,
+                        if max.open { ScoreEdge::First } else { ScoreEdge::Last },
+                    ),
+                )
             }
             By::Name(min, max) => {
                 let score = self.common_score()?;
                 let from = match min {
-                    Name::First => Edge::First,
-                    Name::Last => Edge::Last,
-                    Name::Closed(name) => Edge::At(name),
-                    Name::Open(name) => Edge::After(name),
+                    Name::First => ScoreEdge::First,
+                    Name::Last => ScoreEdge::Last,
+                    Name::Closed(name) => ScoreEdge::At(name),
+                    Name::Open(name) => ScoreEdge::After(name),
                 };
                 let to = match max {
-                    Name::First => Edge::First,
-                    Name::Last => Edge::Last,
-                    Name::Closed(name) => Edge::After(name),
-                    Name::Open(name) => Edge::At(name),
+                    Name::First => ScoreEdge::First,
+                    Name::Last => ScoreEdge::Last,
+                    Name::Closed(name) => ScoreEdge::After(name),
+                    Name::Open(name) => ScoreEdge::At(name),
                 };
                 (self.count_before(score, from), self.count_before(score, to))
             }

@@ -26,7 +26,7 @@ pub(super) struct Staging<'a> {
     pinned_count: usize,
     /// Held while any key is lent, so that other threads retry their reads instead of seeing uncommitted changes.
     /// Declared after `keys`, so that it is dropped after the loans.
-    lending: OnceCell<MultiCellWrite>,
+    lending_guard: OnceCell<MultiCellWrite>,
 }
 
 /// A key that the task has written.
@@ -35,7 +35,7 @@ struct StagedKey<'a> {
     /// Created lazily on the first read, because most written keys are never read again.
     view: OnceCell<View<'a>>,
     /// The index of the latest cell that the task has written to each field.
-    cells: BTreeMap<Field, usize>,
+    index_by_field: BTreeMap<Field, usize>,
     /// Whether the key existed before the task's first write.
     existed: bool,
 }
@@ -47,7 +47,13 @@ enum View<'a> {
 
 impl<'a> Staging<'a> {
     pub(super) fn new(reader: &'a Reader, origin: Origin) -> Self {
-        Self { reader, origin, keys: BTreeMap::new(), pinned_count: 0, lending: OnceCell::new() }
+        Self {
+            reader,
+            origin,
+            keys: BTreeMap::new(),
+            pinned_count: 0,
+            lending_guard: OnceCell::new(),
+        }
     }
 
     /// Returns the written keys, and whether each existed before.
@@ -56,15 +62,15 @@ impl<'a> Staging<'a> {
     }
 
     pub(super) fn has_written(&self, key: &[u8]) -> bool {
-        self.keys.get(key).is_some_and(|staged| !staged.cells.is_empty())
+        self.keys.get(key).is_some_and(|staged| !staged.index_by_field.is_empty())
     }
 
     /// Returns the indexes of the cells that were not overwritten, in ascending order.
-    pub(super) fn live_cells(&self) -> Vec<usize> {
-        let mut live: Vec<_> =
-            self.keys.values().flat_map(|staged| staged.cells.values().copied()).collect();
-        live.sort_unstable();
-        live
+    pub(super) fn surviving_indexes(&self) -> Vec<usize> {
+        let mut surviving: Vec<_> =
+            self.keys.values().flat_map(|staged| staged.index_by_field.values().copied()).collect();
+        surviving.sort_unstable();
+        surviving
     }
 
     /// Keeps `add` from freeing the values of the first `count` cells, until `unpin`.
@@ -92,9 +98,12 @@ impl<'a> Staging<'a> {
             Some(View::Lent(loan)) => loan.stage(field.clone(), content.clone(), origin),
             None => {}
         }
-        let cleared =
-            if field.is_whole_key() { std::mem::take(&mut staged.cells) } else { BTreeMap::new() };
-        let overwritten = staged.cells.insert(field.clone(), index);
+        let cleared = if field.is_whole_key() {
+            std::mem::take(&mut staged.index_by_field)
+        } else {
+            BTreeMap::new()
+        };
+        let overwritten = staged.index_by_field.insert(field.clone(), index);
         cleared.into_values().chain(overwritten).filter(|index| *index >= pinned_count).collect()
     }
 
@@ -119,19 +128,19 @@ impl<'a> Staging<'a> {
     /// Applies a key's staged cells: in place if the key is large and the task has not cleared it, and otherwise to a
     /// copy.
     fn build_view(&self, key: &[u8], staged: &StagedKey<'a>, cells: &[CellWrite]) -> View<'a> {
-        let is_cleared = staged.cells.keys().any(role::clears_stored_cells);
+        let is_cleared = staged.index_by_field.keys().any(role::clears_stored_cells);
         // The cells are ordered by field, so the whole-key cell, whose field is empty, is applied first.
-        let staged = staged
-            .cells
+        let staged_cells = staged
+            .index_by_field
             .iter()
             .map(|(field, index)| (field.clone(), cells[*index].content.clone()));
         if let Some(mut loan) = self.reader.lend(key).filter(|_| !is_cleared) {
-            self.lending.get_or_init(|| self.reader.begin_multi_cell_write());
-            staged.for_each(|(field, content)| loan.stage(field, content, self.origin));
+            self.lending_guard.get_or_init(|| self.reader.begin_multi_cell_write());
+            staged_cells.for_each(|(field, content)| loan.stage(field, content, self.origin));
             return View::Lent(loan);
         }
-        let mut draft = if is_cleared { Draft::default() } else { self.reader.copy(key) };
-        staged.for_each(|(field, content)| draft.stage(field, content, self.origin));
+        let mut draft = if is_cleared { Draft::default() } else { self.reader.draft_of(key) };
+        staged_cells.for_each(|(field, content)| draft.stage(field, content, self.origin));
         View::Copy(draft)
     }
 }

@@ -195,22 +195,22 @@ impl<'a> Text<'a> {
                 self::set(cx, key, value, *expiry, *when, *get)
             }
             Self::SetAbsent { key, value } => {
-                let absent = cx.kind(key).is_none();
-                if absent {
+                let is_absent = cx.kind(key).is_none();
+                if is_absent {
                     write(cx, key, value, Expiry::None);
                 }
-                Ok(Answer::flag(absent))
+                Ok(Answer::flag(is_absent))
             }
             Self::SetMany(pairs) => {
                 set_many(cx, pairs);
                 Ok(Answer::Ok)
             }
             Self::SetManyAbsent(pairs) => {
-                let absent = pairs.iter().all(|(key, _)| cx.kind(key).is_none());
-                if absent {
+                let are_all_absent = pairs.iter().all(|(key, _)| cx.kind(key).is_none());
+                if are_all_absent {
                     set_many(cx, pairs);
                 }
-                Ok(Answer::flag(absent))
+                Ok(Answer::flag(are_all_absent))
             }
             Self::Take(key) => {
                 let answer = get(cx, key)?;
@@ -243,7 +243,8 @@ impl<'a> Text<'a> {
             Self::GetRange { key, start, end } => cx.read_as(key, Kind::Text, |view| {
                 let text = view.text().unwrap_or_default();
                 Answer::bulk(
-                    number::text_span(*start, *end, text.len()).map_or(&[][..], |span| &text[span]),
+                    number::string_index_range(*start, *end, text.len())
+                        .map_or(&[][..], |span| &text[span]),
                 )
             }),
             Self::SetRange { key, offset, value } => set_range(cx, key, *offset, value),
@@ -259,8 +260,8 @@ impl<'a> Text<'a> {
                 let text = view.text().unwrap_or_default();
                 let (start, end) = range.unwrap_or((0, -1));
                 let bits_per_unit = if *by_bits { 1 } else { 8 };
-                let span =
-                    number::text_span(start, end, text.len() * 8 / bits_per_unit).unwrap_or(0..0);
+                let span = number::string_index_range(start, end, text.len() * 8 / bits_per_unit)
+                    .unwrap_or(0..0);
                 Answer::count(count_bits(
                     &text,
                     span.start * bits_per_unit..span.end * bits_per_unit,
@@ -406,56 +407,57 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     let (before, own_count, is_absent, old_total_fits) = cx.read_as(key, Kind::Text, |view| {
         // The exact total of the string and all counts. It is `None` if the key has no counts, and so is
         // `old_total_fits`.
-        let sum = view.sum();
-        let before = match (sum, cx.mode()) {
+        let old_total = view.counter_total();
+        let before = match (old_total, cx.mode()) {
             // Concurrent increments may have pushed the exact sum beyond 64 bits, where clients see a clamped value.
             // Eventual mode continues from the exact sum, and strong mode from the clamped value.
-            (Some(sum), Mode::Eventual) => Some(sum),
-            (Some(sum), Mode::Strong) => Some(clamp_counter(sum).into()),
+            (Some(total), Mode::Eventual) => Some(total),
+            (Some(total), Mode::Strong) => Some(clamp_counter(total).into()),
             (None, _) => view.text().map_or(Some(0), |text| integer(&text)).map(i128::from),
         };
         let before = before.ok_or(Refused::NotInteger);
         let is_absent = view.kind().is_none();
-        let old_total_fits = sum.map(|sum| i64::try_from(sum).is_ok());
-        let own_count = view.count(cx.origin()).filter(|_| !is_absent);
+        let old_total_fits = old_total.map(|total| i64::try_from(total).is_ok());
+        let own_count = view.count_of_origin(cx.origin()).filter(|_| !is_absent);
         (before, own_count, is_absent, old_total_fits)
     })?;
-    let sum = before? + i128::from(by);
-    let after = clamp_counter(sum);
+    let new_total = before? + i128::from(by);
+    let after = clamp_counter(new_total);
     // A total beyond 64 bits is an error only if this increment points away from zero. So once concurrent increments
     // have pushed a counter past the maximum, `INCR` fails but `DECR` can bring it back.
-    let moves_away_from_zero = sum.signum() == i128::from(by).signum();
-    if sum != after.into() && moves_away_from_zero {
+    let moves_away_from_zero = new_total.signum() == i128::from(by).signum();
+    if new_total != after.into() && moves_away_from_zero {
         return Err(Refused::Overflow);
     }
     // Compute this origin's new count, or `None` if it would overflow. A count records the stamp at which it began, and
     // an existing one keeps that stamp. If the old count began before the last `SET`, that `SET` has superseded it.
     // `own_count` is then `None`, and a new count starts.
-    let count = own_count
-        .map_or(Some((by, None)), |(sum, start)| Some((sum.checked_add(by)?, Some(start))));
+    let new_count = own_count.map_or(Some((by, None)), |(amount, start_stamp)| {
+        Some((amount.checked_add(by)?, Some(start_stamp)))
+    });
     // Strong mode writes the result as a string instead of a count if the old total or the new count does not fit 64
     // bits, or if the wire level requires it:
     // - Below level 23, the log never writes counts.
     // - At level 23, it writes them only to a key that already has some, so that `old_total_fits` is not `None`.
-    // - From level 24, where `must_merge` is true, it writes a key's first count too.
-    let may_write_count = old_total_fits.unwrap_or(cx.must_merge())
-        && count.is_some()
+    // - From level 24, where `may_have_concurrent_writes` is true, it writes a key's first count too.
+    let may_write_count = old_total_fits.unwrap_or(cx.may_have_concurrent_writes())
+        && new_count.is_some()
         && cx.context.level >= Some(LEVEL_23);
     if cx.mode() == Mode::Strong && !may_write_count {
         write(cx, key, after.to_string().as_bytes(), Expiry::Keep);
     } else {
-        let (sum, start) = count.ok_or(Refused::Overflow)?;
+        let (amount, start_stamp) = new_count.ok_or(Refused::Overflow)?;
         if is_absent {
             cx.prepare_new_key(key);
         }
-        cx.put(key, role::count_field(cx.origin()), role::count_value(sum, start));
+        cx.put(key, role::count_field(cx.origin()), role::count_value(amount, start_stamp));
     }
     Ok(Answer::Integer(after))
 }
 
 fn add_float(cx: &mut Execution<'_>, key: &[u8], by: &[u8]) -> Result<Answer, Refused> {
     let before = copy_text(cx, key)?.unwrap_or_else(|| b"0".to_vec());
-    let after = number::sum(&before, by).map_err(|error| match error {
+    let after = number::add_floats(&before, by).map_err(|error| match error {
         FloatSumError::NotFloat => Refused::NotFloat,
         FloatSumError::NotFinite => Refused::NotFinite,
     })?;

@@ -33,32 +33,32 @@ pub(super) fn renamenx<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> 
 }
 
 pub(super) fn expire<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    parse_expire(request, &ExpiryUnit { seconds: true, absolute: false })
+    parse_expire(request, &ExpiryUnit { is_seconds: true, is_absolute: false })
 }
 
 pub(super) fn pexpire<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    parse_expire(request, &ExpiryUnit { seconds: false, absolute: false })
+    parse_expire(request, &ExpiryUnit { is_seconds: false, is_absolute: false })
 }
 
 pub(super) fn expireat<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    parse_expire(request, &ExpiryUnit { seconds: true, absolute: true })
+    parse_expire(request, &ExpiryUnit { is_seconds: true, is_absolute: true })
 }
 
 pub(super) fn pexpireat<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    parse_expire(request, &ExpiryUnit { seconds: false, absolute: true })
+    parse_expire(request, &ExpiryUnit { is_seconds: false, is_absolute: true })
 }
 
 /// Parses `key time [NX|XX|GT|LT]`, the arguments of `EXPIRE` and its variants.
 fn parse_expire<'a>(request: &CommandRequest<'a>, unit: &ExpiryUnit) -> ParsedOperation<'a> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
     for index in 3..request.len() {
-        let known = [("nx", &mut nx), ("xx", &mut xx), ("gt", &mut gt), ("lt", &mut lt)];
-        let mut found = false;
-        for (option, flag) in known {
+        let flags = [("nx", &mut nx), ("xx", &mut xx), ("gt", &mut gt), ("lt", &mut lt)];
+        let mut is_known = false;
+        for (option, flag) in flags {
             *flag |= request.is(index, option);
-            found |= request.is(index, option);
+            is_known |= request.is(index, option);
         }
-        if !found {
+        if !is_known {
             return Err(CommandError::Option(request.arguments.at(index).to_vec()));
         }
     }

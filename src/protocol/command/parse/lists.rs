@@ -160,9 +160,10 @@ pub(super) fn lpos<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
                 ));
             }
         } else if request.is(index, "count") {
-            count = Some(request.at_least(0, index + 1, "ERR COUNT can't be negative")?);
+            count = Some(request.integer_at_least(0, index + 1, "ERR COUNT can't be negative")?);
         } else if request.is(index, "maxlen") {
-            compared_max = request.at_least(0, index + 1, "ERR MAXLEN can't be negative")?;
+            compared_max =
+                request.integer_at_least(0, index + 1, "ERR MAXLEN can't be negative")?;
         } else {
             return Err(Refused::Syntax.into());
         }

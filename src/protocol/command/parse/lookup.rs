@@ -4,7 +4,7 @@
 
 use super::arguments::Arguments;
 use super::spec::Command;
-use super::table::{NOT_YET, NOT_YET_SUBCOMMANDS, SERVED};
+use super::table::{NOT_YET, NOT_YET_SUBCOMMANDS, SUPPORTED};
 
 /// Why a request does not resolve to an executable command.
 #[derive(Debug, Clone, Copy)]
@@ -30,7 +30,7 @@ pub enum Refusal {
 /// A [`Refusal`] if the request cannot be executed, whatever the state of the connection.
 pub fn find(arguments: Arguments<'_>) -> Result<&'static Command, Refusal> {
     let command = match lookup(arguments.at(0)) {
-        Some(Entry::Served(command)) => command,
+        Some(Entry::Supported(command)) => command,
         Some(Entry::Refused(refusal)) => return Err(refusal),
         None => return Err(refuse_unknown(arguments.at(0))),
     };
@@ -67,35 +67,39 @@ fn refuse_subcommand(container: &'static Command, name: &[u8]) -> Refusal {
 
 /// The result of looking up a known name.
 enum Entry {
-    Served(&'static Command),
+    Supported(&'static Command),
     Refused(Refusal),
 }
 
 /// The size of the hash table, which uses linear probing. At about a quarter full, nearly every name is found at its
 /// first slot.
-const SLOTS: usize = 1024;
+const BUCKETS: usize = 1024;
 
 /// The hash table. A slot holds 0 if it is empty, and otherwise one plus a command's *position*: its index in the
-/// concatenation of `SERVED` (the supported commands) and `NOT_YET` (the unsupported ones).
-static INDEX: [u16; SLOTS] = build_index();
+/// concatenation of `SUPPORTED` (the supported commands) and `NOT_YET` (the unsupported ones).
+static INDEX: [u16; BUCKETS] = build_index();
 
-const fn build_index() -> [u16; SLOTS] {
-    let mut slots = [0; SLOTS];
+const fn build_index() -> [u16; BUCKETS] {
+    let mut buckets = [0; BUCKETS];
     let mut position = 0;
-    while position < SERVED.len() + NOT_YET.len() {
-        let mut slot = hash(name_at(position).as_bytes());
-        while slots[slot] != 0 {
-            slot = (slot + 1) % SLOTS;
+    while position < SUPPORTED.len() + NOT_YET.len() {
+        let mut bucket = hash(name_at(position).as_bytes());
+        while buckets[bucket] != 0 {
+            bucket = (bucket + 1) % BUCKETS;
         }
         // The cast is safe: both lists together are shorter than the table, which the loop above relies on too.
-        slots[slot] = position as u16 + 1;
+        buckets[bucket] = position as u16 + 1;
         position += 1;
     }
-    slots
+    buckets
 }
 
 const fn name_at(position: usize) -> &'static str {
-    if position < SERVED.len() { SERVED[position].name } else { NOT_YET[position - SERVED.len()] }
+    if position < SUPPORTED.len() {
+        SUPPORTED[position].name
+    } else {
+        NOT_YET[position - SUPPORTED.len()]
+    }
 }
 
 /// Hashes the length and five lowercased letters, which distinguish nearly all command names.
@@ -111,37 +115,37 @@ const fn hash(name: &[u8]) -> usize {
         | (name[length.saturating_sub(2)] as u64) << 32;
     // Setting bit 0x20 lowercases a letter. The multiplication is Fibonacci hashing, whose top bits select the slot.
     let signature = (letters | 0x20_2020_2020) | (length as u64) << 40;
-    (signature.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - SLOTS.ilog2())) as usize
+    (signature.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - BUCKETS.ilog2())) as usize
 }
 
 #[inline]
 fn lookup(name: &[u8]) -> Option<Entry> {
-    let mut slot = hash(name);
+    let mut bucket = hash(name);
     loop {
-        let position = usize::from(INDEX[slot]).checked_sub(1)?;
+        let position = usize::from(INDEX[bucket]).checked_sub(1)?;
         if name_at(position).as_bytes().eq_ignore_ascii_case(name) {
             return Some(entry(position));
         }
-        slot = (slot + 1) % SLOTS;
+        bucket = (bucket + 1) % BUCKETS;
     }
 }
 
 fn entry(position: usize) -> Entry {
-    if let Some(command) = SERVED.get(position) {
-        return Entry::Served(command);
+    if let Some(command) = SUPPORTED.get(position) {
+        return Entry::Supported(command);
     }
     Entry::Refused(Refusal::NotYet(name_at(position)))
 }
 
 /// Returns the supported command with this name (`get`, `client|id`, `CONFIG`), if there is one.
-pub(crate) fn served(name: &[u8]) -> Option<&'static Command> {
+pub(crate) fn supported_command(name: &[u8]) -> Option<&'static Command> {
     let (container, subcommand) = match memchr::memchr(b'|', name) {
         Some(bar) => (&name[..bar], Some(&name[bar + 1..])),
         None => (name, None),
     };
     match (lookup(container)?, subcommand) {
-        (Entry::Served(command), None) => Some(command),
-        (Entry::Served(command), Some(subcommand)) => command.subcommand(subcommand),
+        (Entry::Supported(command), None) => Some(command),
+        (Entry::Supported(command), Some(subcommand)) => command.subcommand(subcommand),
         (Entry::Refused(_), _) => None,
     }
 }
@@ -153,12 +157,12 @@ mod tests {
     /// Every name resolves to its own entry in both upper and lower case, and no name is listed twice.
     #[test]
     fn every_name_is_found() {
-        let count = SERVED.len() + NOT_YET.len();
+        let count = SUPPORTED.len() + NOT_YET.len();
         let mut names: Vec<&str> = (0..count).map(name_at).collect();
         for name in &names {
             for name in [name.to_ascii_lowercase(), name.to_ascii_uppercase()] {
                 let found = match lookup(name.as_bytes()) {
-                    Some(Entry::Served(command)) => command.name,
+                    Some(Entry::Supported(command)) => command.name,
                     Some(Entry::Refused(Refusal::NotYet(name))) => name,
                     _ => "",
                 };

@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 pub use arguments::{Arguments, integer};
 pub(crate) use arguments::{OwnedArguments, Span};
 pub(super) use lists::{end_at, list_pop_at};
-pub(crate) use lookup::served;
+pub(crate) use lookup::supported_command;
 pub use lookup::{Refusal, find};
 pub(super) use reader::CommandRequest;
 pub(in crate::protocol::command) use reader::DirectResult;
@@ -32,7 +32,7 @@ pub(crate) use reader::{CommandError, NOT_INT32, PATTERN_TOO_LONG};
 pub(crate) use spec::Run;
 pub(crate) use spec::Variant;
 pub use spec::{Command, Flags, Group, Verb};
-pub(crate) use table::SERVED;
+pub(crate) use table::SUPPORTED;
 
 use self::reader::OperationParser;
 use crate::protocol::command::operation::Operation;
@@ -66,14 +66,16 @@ impl<'a> Call<'_, 'a> {
             Ok(index) => index,
             Err(_) => self.arguments.len() - usize::from(index.unsigned_abs()),
         };
-        let (fixed, step) = match self.command.keys {
+        let (fixed, stride) = match self.command.keys {
             (0, ..) => (0..0, 1),
-            (first, last, step) => (position(first)..position(last) + 1, step.unsigned_abs()),
+            (first, last, stride) => (position(first)..position(last) + 1, stride.unsigned_abs()),
         };
         // Movable keys are those whose positions depend on the arguments, such as the keys after `numkeys`.
-        let movable =
-            self.command.movable.map_or(Some(0..0), |movable| movable.positions(self.arguments))?;
-        Some(fixed.step_by(step.into()).chain(movable).collect())
+        let movable = self
+            .command
+            .movable_keys
+            .map_or(Some(0..0), |movable| movable.positions(self.arguments))?;
+        Some(fixed.step_by(stride.into()).chain(movable).collect())
     }
 
     /// Whether the call is `FLUSHALL ASYNC` or `FLUSHDB ASYNC`.

@@ -130,7 +130,7 @@ impl<'a> CommandRequest<'a> {
     }
 
     /// Parses an integer that is at least `min`. Fails with `text` if the argument is smaller or not an integer.
-    pub(in crate::protocol::command) fn at_least(
+    pub(in crate::protocol::command) fn integer_at_least(
         &self,
         min: u64,
         index: usize,
@@ -143,7 +143,7 @@ impl<'a> CommandRequest<'a> {
 
     /// Parses a non-negative count.
     pub(super) fn non_negative(&self, index: usize) -> Result<u64, CommandError> {
-        self.at_least(0, index, "ERR value is out of range, must be positive")
+        self.integer_at_least(0, index, "ERR value is out of range, must be positive")
     }
 
     /// Parses the count of a random choice, which is negative if elements may repeat.
@@ -199,7 +199,7 @@ impl<'a> CommandRequest<'a> {
         &self,
         index: usize,
     ) -> Result<Option<(Vec<Argument<'a>>, usize)>, CommandError> {
-        let count = self.at_least(1, index, "ERR numkeys should be greater than 0")?;
+        let count = self.integer_at_least(1, index, "ERR numkeys should be greater than 0")?;
         let count = usize::try_from(count).ok().filter(|count| *count < self.len() - index);
         Ok(count.map(|count| {
             let keys = (index + 1..=index + count).map(|key_index| self.argument(key_index));
@@ -214,7 +214,7 @@ impl<'a> CommandRequest<'a> {
     ) -> Result<u64, CommandError> {
         let has_count = self.is(index, "count") && index + 1 < self.len();
         let count = if has_count {
-            self.at_least(1, index + 1, "ERR count should be greater than 0")?
+            self.integer_at_least(1, index + 1, "ERR count should be greater than 0")?
         } else {
             1
         };
@@ -260,7 +260,7 @@ impl<'a> CommandRequest<'a> {
         let operation = match self.scan_options(cursor, 3) {
             // Only `SCAN` has the option `TYPE`.
             Ok((_, Some(_))) => Err(Refused::Syntax.into()),
-            options => options.map(|(part, _)| scan(self.argument(1), part)),
+            options => options.map(|(page, _)| scan(self.argument(1), page)),
         };
         let empty_page = || Answer::Array(vec![Answer::bulk("0"), Answer::Array(Vec::new())]);
         self.check_key_first(kind, empty_page, operation)
@@ -283,16 +283,16 @@ impl<'a> CommandRequest<'a> {
         cursor: u64,
         start: usize,
     ) -> Result<(Part<'a>, Option<Argument<'a>>), CommandError> {
-        let (mut part, mut kind) =
+        let (mut page, mut kind) =
             (Part { cursor, count: DEFAULT_SCAN_COUNT, pattern: None }, None);
         for index in (start..self.len()).step_by(2) {
             if index + 1 == self.len() {
                 return Err(Refused::Syntax.into());
             } else if self.is(index, "match") {
-                part.pattern = Some(self.pattern(index + 1)?);
+                page.pattern = Some(self.pattern(index + 1)?);
             } else if self.is(index, "count") {
                 let count = self.integer(index + 1)?;
-                part.count =
+                page.count =
                     u64::try_from(count).ok().filter(|count| *count > 0).ok_or(Refused::Syntax)?;
             } else if self.is(index, "type") {
                 kind = Some(self.argument(index + 1));
@@ -300,7 +300,7 @@ impl<'a> CommandRequest<'a> {
                 return Err(Refused::Syntax.into());
             }
         }
-        Ok((part, kind))
+        Ok((page, kind))
     }
 
     /// Parses an expiry time in seconds or milliseconds, relative to now or to 1970.
@@ -310,10 +310,10 @@ impl<'a> CommandRequest<'a> {
         unit: &ExpiryUnit,
     ) -> Result<Ends, CommandError> {
         let number = self.integer(index)?;
-        let milliseconds = if unit.seconds { number.checked_mul(1_000) } else { Some(number) };
+        let milliseconds = if unit.is_seconds { number.checked_mul(1_000) } else { Some(number) };
         let milliseconds = milliseconds.ok_or(CommandError::BadTime)?;
         let now = i64::try_from(self.now.0).unwrap_or(i64::MAX);
-        if unit.absolute {
+        if unit.is_absolute {
             Ok(Ends::At(milliseconds))
         } else if milliseconds.checked_add(now).is_none() {
             Err(CommandError::BadTime)
@@ -339,17 +339,17 @@ impl<'a> CommandRequest<'a> {
 #[derive(PartialEq)]
 pub(super) struct ExpiryUnit {
     /// Whether the unit is seconds rather than milliseconds.
-    pub(super) seconds: bool,
+    pub(super) is_seconds: bool,
     /// Whether the time counts from 1970 rather than from now.
-    pub(super) absolute: bool,
+    pub(super) is_absolute: bool,
 }
 
 impl ExpiryUnit {
     /// Parses the option `EX`, `PX`, `EXAT` or `PXAT`.
     pub(super) fn of(option: &[u8]) -> Option<Self> {
         let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
-        let (seconds, absolute) = (is("ex") || is("exat"), is("exat") || is("pxat"));
-        (seconds || absolute || is("px")).then_some(Self { seconds, absolute })
+        let (is_seconds, is_absolute) = (is("ex") || is("exat"), is("exat") || is("pxat"));
+        (is_seconds || is_absolute || is("px")).then_some(Self { is_seconds, is_absolute })
     }
 }
 

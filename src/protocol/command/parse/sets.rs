@@ -96,7 +96,7 @@ pub(super) fn sintercard<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a
         if !request.is(index, "limit") || index + 1 == request.len() {
             return Err(Refused::Syntax.into());
         }
-        limit = request.at_least(0, index + 1, "ERR LIMIT can't be negative")?;
+        limit = request.integer_at_least(0, index + 1, "ERR LIMIT can't be negative")?;
     }
     Ok(Operation::Sets(Sets::InterSize { keys, limit }))
 }

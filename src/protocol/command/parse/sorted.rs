@@ -179,34 +179,34 @@ enum Direction {
 }
 
 /// Parses a command of the `ZRANGE` family, whose source key is argument `key_index`. That is 1, or 2 for
-/// `ZRANGESTORE`, whose destination comes first. `implied` and `direction` are what the command's name implies.
+/// `ZRANGESTORE`, whose destination comes first. `implied_kind` and `direction` are what the command's name implies.
 fn range<'a>(
     request: &CommandRequest<'a>,
     key_index: usize,
-    implied: RangeKind,
+    implied_kind: RangeKind,
     direction: Direction,
 ) -> ParsedOperation<'a> {
-    let (mut reverse, stores) = (direction == Direction::Descending, key_index == 2);
-    let (mut by, mut limit, mut scores) = (implied, None, false);
+    let (mut reverse, has_destination) = (direction == Direction::Descending, key_index == 2);
+    let (mut range_kind, mut limit, mut with_scores) = (implied_kind, None, false);
     let mut index = key_index + 3;
     while index < request.len() {
-        if request.is(index, "withscores") && !stores {
-            scores = true;
+        if request.is(index, "withscores") && !has_destination {
+            with_scores = true;
         } else if request.is(index, "limit") && index + 2 < request.len() {
             limit = Some((request.integer(index + 1)?, request.integer(index + 2)?));
             index += 2;
-        } else if request.is(index, "byscore") && by == RangeKind::Unspecified {
-            by = RangeKind::Score;
-        } else if request.is(index, "bylex") && by == RangeKind::Unspecified {
-            by = RangeKind::Name;
-        } else if request.is(index, "rev") && implied == RangeKind::Unspecified && !reverse {
+        } else if request.is(index, "byscore") && range_kind == RangeKind::Unspecified {
+            range_kind = RangeKind::Score;
+        } else if request.is(index, "bylex") && range_kind == RangeKind::Unspecified {
+            range_kind = RangeKind::Name;
+        } else if request.is(index, "rev") && implied_kind == RangeKind::Unspecified && !reverse {
             reverse = true;
         } else {
             return Err(Refused::Syntax.into());
         }
         index += 1;
     }
-    let is_by_rank = matches!(by, RangeKind::Unspecified | RangeKind::Rank);
+    let is_by_rank = matches!(range_kind, RangeKind::Unspecified | RangeKind::Rank);
     // A range of ranks accepts `LIMIT` only with the count -1, meaning no limit, and then ignores the offset.
     let limit = limit.filter(|(_, count)| !is_by_rank || *count != -1);
     if limit.is_some() && is_by_rank {
@@ -214,7 +214,7 @@ fn range<'a>(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     }
-    if scores && by == RangeKind::Name {
+    if with_scores && range_kind == RangeKind::Name {
         return Err(CommandError::Text(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
@@ -222,18 +222,18 @@ fn range<'a>(
     // In a reversed range the upper bound comes first.
     let (min, max) =
         if reverse { (key_index + 2, key_index + 1) } else { (key_index + 1, key_index + 2) };
-    let by = match by {
+    let by = match range_kind {
         RangeKind::Unspecified | RangeKind::Rank => by_rank(request, key_index + 1, key_index + 2)?,
         RangeKind::Score => by_score(request, min, max)?,
         RangeKind::Name => by_name(request, min, max)?,
     };
-    let to = stores.then(|| request.argument(1));
+    let to = has_destination.then(|| request.argument(1));
     Ok(Operation::Sorted(Sorted::Range {
         key: request.argument(key_index),
         by,
         reverse,
         limit,
-        scores,
+        scores: with_scores,
         to,
     }))
 }

@@ -270,7 +270,7 @@ pub struct Command {
     /// The name of the documentation group, if [`Group`] has no variant for it.
     pub(crate) group_name: Option<&'static str>,
     /// How to find the keys whose positions depend on the arguments.
-    pub(super) movable: Option<Movable>,
+    pub(super) movable_keys: Option<Movable>,
 }
 
 /// How to execute a command that is not an `Operation`.
@@ -296,11 +296,11 @@ pub(super) enum Movable {
     /// The argument at this index is `numkeys`, and that many keys follow it.
     Counted(usize),
     /// Like `Counted(2)`, but `numkeys` may be 0.
-    OfScript,
+    ScriptKeys,
     /// The first half of the arguments after `STREAMS`.
     Streams,
     /// The argument after the last `STORE` option of `SORT`, if any.
-    Stored,
+    SortDestination,
 }
 
 impl fmt::Debug for Direct {
@@ -332,10 +332,10 @@ impl Movable {
         };
         match self {
             Self::Counted(index) => counted(index, 1),
-            Self::OfScript => counted(2, 0),
+            Self::ScriptKeys => counted(2, 0),
             Self::Streams => after_keyword(1, b"streams")
                 .map(|first| first..first + (arguments.len() - first) / 2),
-            Self::Stored => {
+            Self::SortDestination => {
                 let last = std::iter::successors(after_keyword(2, b"store"), |index| {
                     after_keyword(index + 1, b"store")
                 })
@@ -383,7 +383,7 @@ impl Command {
     }
 
     /// Declares that the arguments from `first` to `last` are keys. A negative `last` counts from the end.
-    pub(super) const fn some_keys(mut self, first: i16, last: i16) -> Self {
+    pub(super) const fn key_range(mut self, first: i16, last: i16) -> Self {
         self.keys = (first, last, 1);
         self
     }
@@ -395,12 +395,12 @@ impl Command {
 
     /// Declares that the first argument is the number of keys that follow it.
     pub(super) const fn counted_keys(self) -> Self {
-        self.no_key().and_keys(Movable::Counted(1))
+        self.no_key().with_movable_keys(Movable::Counted(1))
     }
 
     /// Declares movable keys in addition to the fixed ones.
-    pub(super) const fn and_keys(mut self, movable: Movable) -> Self {
-        self.movable = Some(movable);
+    pub(super) const fn with_movable_keys(mut self, movable: Movable) -> Self {
+        self.movable_keys = Some(movable);
         self.flags = self.flags.and(Flags::MOVABLE_KEYS);
         self
     }
@@ -423,7 +423,7 @@ impl Command {
     }
 
     /// Returns the name without the container's prefix.
-    pub(crate) fn own_name(&self) -> &'static str {
+    pub(crate) fn short_name(&self) -> &'static str {
         self.name.split_once('|').map_or(self.name, |(_, own)| own)
     }
 
@@ -433,6 +433,6 @@ impl Command {
     }
 
     pub(in crate::protocol::command) fn subcommand(&self, name: &[u8]) -> Option<&'static Command> {
-        self.subcommands.iter().find(|sub| sub.own_name().as_bytes().eq_ignore_ascii_case(name))
+        self.subcommands.iter().find(|sub| sub.short_name().as_bytes().eq_ignore_ascii_case(name))
     }
 }

@@ -94,11 +94,11 @@ pub(super) fn set<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 }
 
 pub(super) fn setex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    set_with_ttl(request, &ExpiryUnit { seconds: true, absolute: false })
+    set_with_ttl(request, &ExpiryUnit { is_seconds: true, is_absolute: false })
 }
 
 pub(super) fn psetex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    set_with_ttl(request, &ExpiryUnit { seconds: false, absolute: false })
+    set_with_ttl(request, &ExpiryUnit { is_seconds: false, is_absolute: false })
 }
 
 fn set_with_ttl<'a>(request: &CommandRequest<'a>, unit: &ExpiryUnit) -> ParsedOperation<'a> {
@@ -186,24 +186,29 @@ pub(super) fn decrby<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 }
 
 pub(super) fn incrbyfloat<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    let sum = Operation::Text(Text::AddFloat { key: request.argument(1), by: request.argument(2) });
-    request.check_key_first(Kind::Text, || Refused::NotFloat.into(), request.float(2).map(|_| sum))
+    let increment =
+        Operation::Text(Text::AddFloat { key: request.argument(1), by: request.argument(2) });
+    request.check_key_first(
+        Kind::Text,
+        || Refused::NotFloat.into(),
+        request.float(2).map(|_| increment),
+    )
 }
 
 /// Redis' maximum string size. `GETBIT` accepts any offset within it, regardless of the actual length.
-const READ_BYTES_MAX: usize = 512 << 20;
+const GETBIT_BYTES_MAX: usize = 512 << 20;
 
 /// Parses a bit offset, which must lie within a string of `bytes_max` bytes.
 fn bit_offset(request: &CommandRequest<'_>, bytes_max: usize) -> Result<u64, CommandError> {
     let text = "ERR bit offset is not an integer or out of range";
-    let offset = request.at_least(0, 2, text)?;
+    let offset = request.integer_at_least(0, 2, text)?;
     if offset / 8 < bytes_max as u64 { Ok(offset) } else { Err(CommandError::Text(text)) }
 }
 
 pub(super) fn getbit<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
     Ok(Operation::Text(Text::GetBit {
         key: request.argument(1),
-        at: bit_offset(request, READ_BYTES_MAX)?,
+        at: bit_offset(request, GETBIT_BYTES_MAX)?,
     }))
 }
 

@@ -37,7 +37,7 @@ pub(super) const WORK_MAX: u64 = 100_000_000;
 /// A single assignment to a table can make Lua rehash the whole table, which counts as one instruction. To detect that,
 /// `tables.lua` inspects the table after some of a script's assignments. If it finds a rehash, it loops over the
 /// table's keys, only to use up two instructions of this allowance for each.
-const SAMPLING_MAX: u64 = 30_000_000;
+const SAMPLING_INSTRUCTIONS_MAX: u64 = 30_000_000;
 
 /// The memory that a script may use.
 pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
@@ -46,23 +46,23 @@ pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
 pub(super) const TICK_INSTRUCTIONS: u32 = 200;
 
 /// Garbage is collected when the heap first reaches this size, and then whenever it has grown by half.
-const COLLECT_BYTES: usize = 24 << 20;
+const FIRST_COLLECTION_BYTES: usize = 24 << 20;
 
 /// Allocating or copying this many bytes costs one unit.
 pub(super) const BYTES_PER_UNIT: usize = 16;
 
 /// Each instruction is surcharged one unit per this many bytes of the largest allocation so far. After an allocation of
 /// 1 MiB, that is 32 units. Metered passes use a multiple of this value; see `tick`.
-const WEIGHT_BYTES: usize = 32 << 10;
+const SURCHARGE_BYTES_PER_UNIT: usize = 32 << 10;
 
 /// Traversing this many bytes of a table's empty slots costs one unit.
-const SCANNED_BYTES_PER_UNIT: usize = 512;
+const TRAVERSED_BYTES_PER_UNIT: usize = 512;
 
-/// The instructions that a script needs to empty `SCANNED_BYTES_PER_UNIT` bytes of a table's slots.
-const INSTRUCTIONS_PER_SCANNED_UNIT: u64 = 160;
+/// The instructions that a script needs to empty `TRAVERSED_BYTES_PER_UNIT` bytes of a table's slots.
+const INSTRUCTIONS_PER_TRAVERSED_UNIT: u64 = 160;
 
 /// The work of converting an element of a reply to a Lua value, unless it is a string.
-const REPLY_PART_WORK: u64 = 10;
+const REPLY_ELEMENT_WORK: u64 = 10;
 
 /// Lua values that are built from up to this many input bytes take less than 1 MB, so `build_within_limit` checks their
 /// memory only afterwards.
@@ -74,19 +74,19 @@ const UNGUARDED_BYTES_MAX: usize = 4 << 10;
 /// How much a trial may allocate.
 pub(super) const TRIAL_BYTES_MAX: usize = 512 << 10;
 /// The maximum heap size of a reused interpreter.
-pub(super) const REUSED_BYTES_MAX: usize = 8 << 20;
+pub(super) const REUSED_HEAP_BYTES_MAX: usize = 8 << 20;
 const TRIAL_INSTRUCTIONS_MAX: u64 = 200_000;
 const TRIAL_CHARGES_MAX: u64 = 20_000_000;
 /// The surcharges that a trial may incur for traversing tables.
-const TRIAL_SCANS_MAX: u64 = 20_000_000;
+const TRIAL_TRAVERSAL_WORK_MAX: u64 = 20_000_000;
 
 const _: () = assert!(
-    TRIAL_INSTRUCTIONS_MAX * (1 + (REUSED_BYTES_MAX / WEIGHT_BYTES) as u64)
+    TRIAL_INSTRUCTIONS_MAX * (1 + (REUSED_HEAP_BYTES_MAX / SURCHARGE_BYTES_PER_UNIT) as u64)
         + TRIAL_CHARGES_MAX
-        + TRIAL_SCANS_MAX
-        + ((REUSED_BYTES_MAX / BYTES_PER_UNIT) as u64)
+        + TRIAL_TRAVERSAL_WORK_MAX
+        + ((REUSED_HEAP_BYTES_MAX / BYTES_PER_UNIT) as u64)
         < WORK_MAX
-        && 2 * REUSED_BYTES_MAX < COLLECT_BYTES
+        && 2 * REUSED_HEAP_BYTES_MAX < FIRST_COLLECTION_BYTES
 );
 
 /// Why a script was stopped. `pcall` cannot catch it, and the script's writes are discarded.
@@ -154,7 +154,7 @@ pub(super) fn build_within_limit<T>(
 #[derive(Default)]
 pub(super) struct Budget {
     pass: Pass,
-    /// Whether the sandbox samples tables for rehashes (see `SAMPLING_MAX`), as it does from wire level 23.
+    /// Whether the sandbox samples tables for rehashes (see `SAMPLING_INSTRUCTIONS_MAX`), as it does from wire level 23.
     pub(super) samples_tables: bool,
     /// Whether the sandbox's sampling code is running, rather than the script.
     pub(super) is_sampling: Cell<bool>,
@@ -162,12 +162,12 @@ pub(super) struct Budget {
     sampling_instructions: Cell<u64>,
     /// Measures chains of metatables, which Lua follows inside one instruction. Present only with `samples_tables`. A
     /// trial is never charged for them; see `tick`.
-    pub(super) inheritance: RefCell<Option<Inheritance>>,
+    pub(super) metatable_chains: RefCell<Option<Inheritance>>,
     meter: RefCell<Meter>,
     /// The lists of this run whose elements are created only on access.
     pub(super) lazy: LazyLists,
     /// The length of the longest list in any command's reply.
-    longest_list: Cell<usize>,
+    longest_list_len: Cell<usize>,
     /// Whether this run is in a reused interpreter, and so has the lower limits.
     is_trial: Cell<bool>,
     instructions: Cell<u64>,
@@ -177,12 +177,12 @@ pub(super) struct Budget {
     surcharges: Cell<u64>,
     /// The most bytes allocated within one tick, or the length of the longest string given to the script if that is
     /// more. It is an estimate of the largest value that one instruction can work on.
-    largest_allocation: Cell<usize>,
+    largest_allocation_bytes: Cell<usize>,
     /// The heap size from which the next tick measures growth.
-    heap_at_last_tick: Cell<usize>,
+    heap_bytes_at_last_tick: Cell<usize>,
     /// The heap size at which garbage is collected next.
-    collect_at: Cell<usize>,
-    aborted: Cell<Option<Abort>>,
+    next_collection_bytes: Cell<usize>,
+    abort_reason: Cell<Option<Abort>>,
 }
 
 impl Budget {
@@ -215,20 +215,20 @@ impl Budget {
             .into_iter()
             .for_each(|count| count.set(0));
         self.meter.replace(Meter::new(self.pass));
-        self.longest_list.set(0);
-        self.collect_at.set(COLLECT_BYTES);
-        self.aborted.set(None);
+        self.longest_list_len.set(0);
+        self.next_collection_bytes.set(FIRST_COLLECTION_BYTES);
+        self.abort_reason.set(None);
     }
 
     /// Records the state just before the script's first instruction: the interpreter's heap size, and the length of the
     /// script's longest argument.
     pub(super) fn record_baseline(&self, heap_bytes: usize, longest_argument: usize) {
-        self.largest_allocation.set(longest_argument);
-        self.heap_at_last_tick.set(heap_bytes);
+        self.largest_allocation_bytes.set(longest_argument);
+        self.heap_bytes_at_last_tick.set(heap_bytes);
     }
 
     /// Returns the part of the work so far that is the same in every interpreter.
-    pub(super) fn work(&self) -> u64 {
+    pub(super) fn reproducible_work(&self) -> u64 {
         self.instructions.get().saturating_add(self.charges.get())
     }
 
@@ -237,28 +237,28 @@ impl Budget {
         if self.is_trial.get() {
             TRIAL_CHARGES_MAX.saturating_sub(self.charges.get())
         } else {
-            WORK_MAX.saturating_sub(self.work().saturating_add(self.surcharges.get()))
+            WORK_MAX.saturating_sub(self.reproducible_work().saturating_add(self.surcharges.get()))
         }
     }
 
     /// Returns why the run was stopped, if it was.
-    pub(super) fn aborted(&self) -> Option<Abort> {
-        self.aborted.get()
+    pub(super) fn abort_reason(&self) -> Option<Abort> {
+        self.abort_reason.get()
     }
 
     /// Stops the script: records the reason, unless there is an earlier one, and returns the error to raise.
-    pub(super) fn abort(&self, why: Abort) -> Error {
-        self.aborted.set(self.aborted.get().or(Some(why)));
-        Error::external(why)
+    pub(super) fn abort(&self, reason: Abort) -> Error {
+        self.abort_reason.set(self.abort_reason.get().or(Some(reason)));
+        Error::external(reason)
     }
 
-    /// Adds `work` to the charges. Fails if the budget is used up or the run was stopped, so `charge(0)` only checks
+    /// Adds `reproducible_work` to the charges. Fails if the budget is used up or the run was stopped, so `charge(0)` only checks
     /// that.
     pub(super) fn charge(&self, work: u64) -> mlua::Result<()> {
         self.charges.set(self.charges.get().saturating_add(work));
-        match self.aborted.get() {
+        match self.abort_reason.get() {
             None if self.remaining_work() > 0 => Ok(()),
-            why => Err(self.abort(why.unwrap_or(Abort::Work))),
+            reason => Err(self.abort(reason.unwrap_or(Abort::Work))),
         }
     }
 
@@ -268,7 +268,10 @@ impl Budget {
 
     /// Charges the work that `measure` returns, unless the run is unmetered. Also stops an estimated pass whose
     /// estimate has grown too large.
-    pub(super) fn meter(&self, measure: impl FnOnce(&mut Meter) -> u64) -> mlua::Result<()> {
+    pub(super) fn charge_metered(
+        &self,
+        measure: impl FnOnce(&mut Meter) -> u64,
+    ) -> mlua::Result<()> {
         if !self.is_metered() {
             return Ok(());
         }
@@ -279,7 +282,7 @@ impl Budget {
 
     /// Creates a Lua string, and charges for its hash collisions.
     pub(super) fn create_string(&self, lua: &Lua, bytes: &[u8]) -> mlua::Result<LuaString> {
-        self.meter(|meter| meter.record_string(bytes))?;
+        self.charge_metered(|meter| meter.record_string(bytes))?;
         lua.create_string(bytes)
     }
 
@@ -288,17 +291,17 @@ impl Budget {
         match answer {
             _ if !self.is_metered() => Ok(()),
             Answer::Bulk(bytes) | Answer::Misread(bytes) => {
-                self.meter(|meter| meter.record_string(bytes))
+                self.charge_metered(|meter| meter.record_string(bytes))
             }
             Answer::Double(number) => {
-                self.meter(|meter| meter.record_string(score(*number).as_bytes()))
+                self.charge_metered(|meter| meter.record_string(score(*number).as_bytes()))
             }
             Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) => {
-                self.longest_list.set(self.longest_list.get().max(all.len()));
-                self.charge(REPLY_PART_WORK)?;
+                self.longest_list_len.set(self.longest_list_len.get().max(all.len()));
+                self.charge(REPLY_ELEMENT_WORK)?;
                 all.iter().try_for_each(|part| self.charge_reply(part))
             }
-            _ => self.charge(REPLY_PART_WORK),
+            _ => self.charge(REPLY_ELEMENT_WORK),
         }
     }
 
@@ -312,18 +315,19 @@ impl Budget {
         if !self.is_metered() {
             return Ok(());
         }
-        let bound_by_instructions = self.instructions.get() / INSTRUCTIONS_PER_SCANNED_UNIT;
-        // `largest_allocation` leaves out the tables that were built from commands' replies (`build_values`). Account
+        let bound_by_instructions = self.instructions.get() / INSTRUCTIONS_PER_TRAVERSED_UNIT;
+        // `largest_allocation_bytes` leaves out the tables that were built from commands' replies (`build_values`). Account
         // for those by the length of the longest one.
-        let largest_table_bytes = self.largest_allocation.get().max(4 * self.longest_list.get());
-        let bound_by_size = (largest_table_bytes / SCANNED_BYTES_PER_UNIT) as u64;
+        let largest_table_bytes =
+            self.largest_allocation_bytes.get().max(4 * self.longest_list_len.get());
+        let bound_by_size = (largest_table_bytes / TRAVERSED_BYTES_PER_UNIT) as u64;
         let work = if self.is_trial.get() {
             bound_by_instructions
         } else {
             bound_by_instructions.min(bound_by_size)
         };
         self.surcharges.set(self.surcharges.get() + work);
-        if self.is_trial.get() && self.surcharges.get() > TRIAL_SCANS_MAX {
+        if self.is_trial.get() && self.surcharges.get() > TRIAL_TRAVERSAL_WORK_MAX {
             return Err(self.abort(Abort::Work));
         }
         self.charge(0)
@@ -333,19 +337,20 @@ impl Budget {
     ///
     /// The next tick does not count their memory as heap growth. Otherwise a reply with many small strings would look
     /// like one large allocation, and make all later instructions expensive. Only the length of the longest string
-    /// among them, `longest`, counts towards `largest_allocation`.
+    /// among them, `longest_string_bytes`, counts towards `largest_allocation_bytes`.
     pub(super) fn build_values<T>(
         &self,
         lua: &Lua,
         bytes: usize,
-        longest: usize,
+        longest_string_bytes: usize,
         build: impl FnOnce() -> mlua::Result<T>,
     ) -> mlua::Result<T> {
         let before = lua.used_memory();
         let built = build_within_limit(lua, bytes, build);
-        self.heap_at_last_tick
-            .set(self.heap_at_last_tick.get() + lua.used_memory().saturating_sub(before));
-        self.largest_allocation.set(self.largest_allocation.get().max(longest));
+        self.heap_bytes_at_last_tick
+            .set(self.heap_bytes_at_last_tick.get() + lua.used_memory().saturating_sub(before));
+        self.largest_allocation_bytes
+            .set(self.largest_allocation_bytes.get().max(longest_string_bytes));
         built
     }
 
@@ -356,7 +361,11 @@ impl Budget {
         if self.is_sampling.get() {
             self.sampling_instructions
                 .set(self.sampling_instructions.get() + u64::from(self.tick_length()));
-            let limit = if self.is_trial.get() { TRIAL_INSTRUCTIONS_MAX } else { SAMPLING_MAX };
+            let limit = if self.is_trial.get() {
+                TRIAL_INSTRUCTIONS_MAX
+            } else {
+                SAMPLING_INSTRUCTIONS_MAX
+            };
             return if self.sampling_instructions.get() > limit {
                 Err(self.abort(Abort::Work))
             } else {
@@ -364,7 +373,7 @@ impl Budget {
             };
         }
         self.instructions.set(self.instructions.get() + u64::from(TICK_INSTRUCTIONS));
-        self.meter(|meter| {
+        self.charge_metered(|meter| {
             meter.tick();
             0
         })?;
@@ -373,44 +382,45 @@ impl Budget {
             return if is_over { Err(self.abort(Abort::Work)) } else { Ok(()) };
         }
         let heap_bytes = lua.used_memory();
-        let growth_bytes = heap_bytes.saturating_sub(self.heap_at_last_tick.get());
-        self.largest_allocation.set(self.largest_allocation.get().max(growth_bytes));
+        let growth_bytes = heap_bytes.saturating_sub(self.heap_bytes_at_last_tick.get());
+        self.largest_allocation_bytes.set(self.largest_allocation_bytes.get().max(growth_bytes));
         // The surcharge per instruction is lower if the meter runs. The meter charges for long strings itself, and the
         // calls that report to it are counted as instructions too.
-        let weight_bytes = match self.pass {
-            Pass::Unmetered => WEIGHT_BYTES,
-            Pass::Estimated => 2 * WEIGHT_BYTES,
-            Pass::Exact => 8 * WEIGHT_BYTES,
+        let surcharge_bytes_per_unit = match self.pass {
+            Pass::Unmetered => SURCHARGE_BYTES_PER_UNIT,
+            Pass::Estimated => 2 * SURCHARGE_BYTES_PER_UNIT,
+            Pass::Exact => 8 * SURCHARGE_BYTES_PER_UNIT,
         };
-        let extra_per_instruction = self.largest_allocation.get() / weight_bytes;
+        let surcharge_per_instruction =
+            self.largest_allocation_bytes.get() / surcharge_bytes_per_unit;
         let mut surcharge =
-            growth_bytes / BYTES_PER_UNIT + extra_per_instruction * TICK_INSTRUCTIONS as usize;
+            growth_bytes / BYTES_PER_UNIT + surcharge_per_instruction * TICK_INSTRUCTIONS as usize;
         // One replica may finish a script in a trial, while another has to repeat it in a fresh interpreter, and both
         // must get the same result. A trial does not track chains of metatables. So charge for them only after more
         // instructions than any trial may execute.
         if self.instructions.get() > TRIAL_INSTRUCTIONS_MAX
-            && let Some(inheritance) = &mut *self.inheritance.borrow_mut()
+            && let Some(chains) = &mut *self.metatable_chains.borrow_mut()
         {
-            surcharge += inheritance.tick() * self.tick_length() as usize;
+            surcharge += chains.tick() * self.tick_length() as usize;
         }
         // Strings with colliding hashes slow down the creation of further ones. An early collection frees those that
         // are garbage.
         let has_many_collisions =
-            self.meter.borrow().wants_collection((heap_bytes / BYTES_PER_UNIT) as u64);
-        if heap_bytes >= self.collect_at.get() || has_many_collisions {
+            self.meter.borrow().wants_gc((heap_bytes / BYTES_PER_UNIT) as u64);
+        if heap_bytes >= self.next_collection_bytes.get() || has_many_collisions {
             // Garbage must be collected only here, at points that are the same at every replica. But a full collection
             // restarts Lua's automatic collector, so stop that again after each one. `forget_collected` may run a
             // second collection, to update the meter's list of colliding strings, and `forgetting_work` is the cost of
             // that update.
-            self.meter(|meter| meter.forgetting_work())?;
+            self.charge_metered(|meter| meter.forgetting_work())?;
             lua.gc_collect()?;
             lua.gc_stop();
             self.meter.borrow_mut().forget_collected(lua)?;
             lua.gc_stop();
-            self.collect_at.set(COLLECT_BYTES.max(lua.used_memory() / 2 * 3));
+            self.next_collection_bytes.set(FIRST_COLLECTION_BYTES.max(lua.used_memory() / 2 * 3));
             surcharge += heap_bytes / BYTES_PER_UNIT;
         }
-        self.heap_at_last_tick.set(lua.used_memory());
+        self.heap_bytes_at_last_tick.set(lua.used_memory());
         self.surcharges.set(self.surcharges.get() + surcharge as u64);
         self.charge(0)
     }

@@ -53,13 +53,13 @@ struct Chains<const HAS_ODD_MODULUS: bool> {
     /// order has no effect on any result.
     members: HashTable<(u64, u32)>,
     /// The number of members in each bucket.
-    lengths: Vec<u32>,
+    chain_lengths: Vec<u32>,
 }
 
 impl Strings {
     pub(super) fn add(&mut self, bytes: &[u8]) -> InsertionCost {
         let work = self.creation_work(bytes);
-        let (hash, prefix_hash) = hashes(bytes);
+        let (hash, prefix_hash) = string_and_prefix_hashes(bytes);
         let content_hash = XxHash3_64::oneshot(bytes);
         if let Some(prefix_hash) = prefix_hash {
             self.same_prefix.insert(content_hash, prefix_hash);
@@ -76,11 +76,11 @@ impl Strings {
     /// Returns the work that collisions add to creating this string: following the links, and comparing with the
     /// strings that share its prefix.
     pub(super) fn creation_work(&self, bytes: &[u8]) -> u64 {
-        let (hash, prefix_hash) = hashes(bytes);
-        let compared =
+        let (hash, prefix_hash) = string_and_prefix_hashes(bytes);
+        let compared_count =
             prefix_hash.map_or(0, |prefix_hash| self.same_prefix.excess_links(prefix_hash));
         LINK_WORK * self.all.excess_links(hash)
-            + compared * (bytes.len() / COMPARED_BYTES_PER_UNIT) as u64
+            + compared_count * (bytes.len() / COMPARED_BYTES_PER_UNIT) as u64
     }
 
     /// Returns an upper bound on the work of looking up this string in a table, which compares only addresses.
@@ -108,19 +108,21 @@ impl<const HAS_ODD_MODULUS: bool> Chains<HAS_ODD_MODULUS> {
 
     /// Returns the number of links by which the chain of `hash` exceeds `FREE_LINKS`.
     fn excess_links(&self, hash: u32) -> u64 {
-        match self.lengths.len() {
+        match self.chain_lengths.len() {
             0 => 0,
-            buckets => self.lengths[Self::bucket(hash, buckets)].saturating_sub(FREE_LINKS).into(),
+            buckets => {
+                self.chain_lengths[Self::bucket(hash, buckets)].saturating_sub(FREE_LINKS).into()
+            }
         }
     }
 
     /// Inserts a member. Returns whether it is new.
     fn insert(&mut self, content_hash: u64, hash: u32) -> bool {
-        if self.members.len() >= self.lengths.len() {
-            let buckets = BUCKETS_MIN.max(2 * self.lengths.len());
-            self.lengths = vec![0; buckets];
+        if self.members.len() >= self.chain_lengths.len() {
+            let buckets = BUCKETS_MIN.max(2 * self.chain_lengths.len());
+            self.chain_lengths = vec![0; buckets];
             for (_, hash) in &self.members {
-                self.lengths[Self::bucket(*hash, buckets)] += 1;
+                self.chain_lengths[Self::bucket(*hash, buckets)] += 1;
             }
         }
         let entry = self.members.entry(
@@ -130,8 +132,8 @@ impl<const HAS_ODD_MODULUS: bool> Chains<HAS_ODD_MODULUS> {
         );
         let Entry::Vacant(entry) = entry else { return false };
         entry.insert((content_hash, hash));
-        let bucket = Self::bucket(hash, self.lengths.len());
-        self.lengths[bucket] += 1;
+        let bucket = Self::bucket(hash, self.chain_lengths.len());
+        self.chain_lengths[bucket] += 1;
         true
     }
 
@@ -140,15 +142,15 @@ impl<const HAS_ODD_MODULUS: bool> Chains<HAS_ODD_MODULUS> {
             self.members.find_entry(content_hash, |(stored_hash, _)| *stored_hash == content_hash)
         {
             let ((_, hash), _) = entry.remove();
-            let bucket = Self::bucket(hash, self.lengths.len());
-            self.lengths[bucket] -= 1;
+            let bucket = Self::bucket(hash, self.chain_lengths.len());
+            self.chain_lengths[bucket] -= 1;
         }
     }
 }
 
 /// Returns Lua's hash of a string. For a long string it also returns the hash for `Strings::same_prefix`, which depends
 /// on the prefix too.
-fn hashes(bytes: &[u8]) -> (u32, Option<u32>) {
+fn string_and_prefix_hashes(bytes: &[u8]) -> (u32, Option<u32>) {
     let (hash, prefix) = (string_hash(bytes), bytes.get(..COMPARED_BYTES_PER_UNIT));
     (hash, prefix.map(|prefix| hash ^ XxHash3_64::oneshot(prefix) as u32))
 }

@@ -20,7 +20,7 @@ pub(super) const LUA_DIGITS: i32 = 14;
 const TABLE_WORK: u64 = 50;
 
 /// Returns a value as an `f64`, if it is a number.
-pub(super) fn number(value: &Value) -> Option<f64> {
+pub(super) fn as_number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
         Value::Number(number) => Some(*number),
@@ -29,7 +29,7 @@ pub(super) fn number(value: &Value) -> Option<f64> {
 }
 
 /// Returns the name of a value's type, for error messages.
-pub(super) fn kind(value: &Value) -> &'static str {
+pub(super) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Nil => "nil",
         Value::Boolean(_) => "boolean",
@@ -43,7 +43,7 @@ pub(super) fn kind(value: &Value) -> &'static str {
 }
 
 /// Formats a number like C's `%.*g`, with `digits` significant digits.
-pub(super) fn format(number: f64, digits: i32) -> String {
+pub(super) fn format_number(number: f64, digits: i32) -> String {
     // Rust prints integers of up to 14 digits as C does, and in lower case also `inf` and `nan`.
     if number.fract() == 0.0 && number.abs() < 1e14 || !number.is_finite() {
         return number.to_string().to_ascii_lowercase();
@@ -76,29 +76,29 @@ pub(super) fn error_text(error: &Value) -> (Vec<u8>, bool) {
         Value::String(text) => (text.as_bytes().to_vec(), false),
         Value::Boolean(boolean) => (boolean.to_string().into_bytes(), false),
         other => {
-            let text =
-                number(other).map_or(kind(other).to_owned(), |number| format(number, LUA_DIGITS));
+            let text = as_number(other)
+                .map_or(type_name(other).to_owned(), |number| format_number(number, LUA_DIGITS));
             (text.into_bytes(), false)
         }
     }
 }
 
 /// Appends a string, or a number with `digits` significant digits. Returns false for any other value.
-pub(super) fn append(value: &Value, digits: i32, bytes: &mut Vec<u8>) -> bool {
-    match (value, number(value)) {
+pub(super) fn append_as_text(value: &Value, digits: i32, bytes: &mut Vec<u8>) -> bool {
+    match (value, as_number(value)) {
         (Value::String(text), _) => bytes.extend_from_slice(&text.as_bytes()),
-        (_, Some(number)) => bytes.extend_from_slice(format(number, digits).as_bytes()),
+        (_, Some(number)) => bytes.extend_from_slice(format_number(number, digits).as_bytes()),
         (_, None) => return false,
     }
     true
 }
 
 /// Returns the length of the longest string in a reply.
-pub(super) fn longest_string(answer: &Answer) -> usize {
+pub(super) fn longest_string_len(answer: &Answer) -> usize {
     match answer {
         Answer::Bulk(bytes) => bytes.len(),
         Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) => {
-            all.iter().map(longest_string).max().unwrap_or(0)
+            all.iter().map(longest_string_len).max().unwrap_or(0)
         }
         _ => 0,
     }
@@ -187,7 +187,7 @@ impl ScriptReplyBuilder<'_> {
                 return Err(Error::external(CodedError(text.into_bytes())));
             }
             Value::Table(table) => self.convert_table(table, depth + 1)?,
-            other => number(other).map_or(Answer::Nil, |number| Answer::Integer(number as i64)),
+            other => as_number(other).map_or(Answer::Nil, |number| Answer::Integer(number as i64)),
         };
         self.bytes += size_of::<Answer>()
             + match &answer {
@@ -212,7 +212,7 @@ impl ScriptReplyBuilder<'_> {
     /// Converts a table to the reply that its special field selects, or else to an array that ends at the first nil.
     fn convert_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Answer> {
         let mut all = Vec::new();
-        self.budget.meter(|_| TABLE_WORK)?;
+        self.budget.charge_metered(|_| TABLE_WORK)?;
         // A lazy list is an empty table that stands for a command's array reply, whose elements Lua fetches on demand.
         // Return those elements as if they had passed through Lua, where a double becomes a string.
         if let Some(elements) = self.budget.lazy.elements(table) {
@@ -226,7 +226,7 @@ impl ScriptReplyBuilder<'_> {
             return Ok(Answer::Misread(text.as_bytes().to_vec()));
         } else if let Value::String(text) = table.raw_get("ok")? {
             return Ok(Answer::Status(text.to_string_lossy().replace(['\r', '\n'], " ")));
-        } else if let Some(number) = number(&table.raw_get("double")?) {
+        } else if let Some(number) = as_number(&table.raw_get("double")?) {
             return Ok(Answer::Double(number));
         } else if let Value::Table(map) = table.raw_get("map")? {
             self.prepare_traversal(&map)?;

@@ -33,7 +33,7 @@ pub(super) fn count_keys(
         highest_key = highest_key
             .zip(key.as_integer().filter(|key| *key > 0))
             .map(|(highest_key, key)| key.max(highest_key));
-        budget.meter(|meter| meter.lookup_work(&key))?;
+        budget.charge_metered(|meter| meter.lookup_work(&key))?;
         budget.charge(VALUE_WORK)
     })?;
     Ok((count, highest_key))
@@ -48,10 +48,10 @@ pub(super) struct Decoder<'a> {
     /// Turns a decoded string into its bytes.
     unescape: fn(&str) -> Cow<'_, [u8]>,
     /// An error of Lua or of the budget, which serde's errors cannot carry.
-    failure: RefCell<Option<mlua::Error>>,
+    lua_error: RefCell<Option<mlua::Error>>,
     /// The error text for invalid input. From wire level 22 (a *metered* run) scripts get this text and not the
     /// parser's own, which may change with the parser's version.
-    problem: Cell<&'static str>,
+    invalid_input_text: Cell<&'static str>,
 }
 
 /// Deserializes one Lua value.
@@ -67,35 +67,42 @@ impl<'a> Decoder<'a> {
         budget: &'a Budget,
         null: Value,
         unescape: fn(&str) -> Cow<'_, [u8]>,
-        problem: &'static str,
+        invalid_input_text: &'static str,
     ) -> Self {
-        Self { lua, budget, null, unescape, failure: RefCell::default(), problem: problem.into() }
+        Self {
+            lua,
+            budget,
+            null,
+            unescape,
+            lua_error: RefCell::default(),
+            invalid_input_text: invalid_input_text.into(),
+        }
     }
 
     pub(super) fn decode<'de>(&self, source: impl Deserializer<'de>) -> mlua::Result<Value> {
         let value = Seed { decoder: self, depth: 0 }.deserialize(source);
-        value.map_err(|error| self.failure.take().unwrap_or_else(|| self.parse_error(error)))
+        value.map_err(|error| self.lua_error.take().unwrap_or_else(|| self.parse_error(error)))
     }
 
     /// Returns the script error for input that the parser rejected.
     pub(super) fn parse_error(&self, error: impl fmt::Display) -> mlua::Error {
         if self.budget.is_metered() {
-            library_error(self.lua, self.problem.get())
+            library_error(self.lua, self.invalid_input_text.get())
         } else {
             library_error(self.lua, error.to_string())
         }
     }
 
     /// Returns a serde error for input that is well-formed, but that Lua cannot hold.
-    fn reject<E: de::Error>(&self, problem: &'static str) -> E {
-        self.problem.set(problem);
-        E::custom(problem)
+    fn reject<E: de::Error>(&self, text: &'static str) -> E {
+        self.invalid_input_text.set(text);
+        E::custom(text)
     }
 
-    /// Converts a Lua error to a serde error, and saves the original in `failure`.
-    fn to_serde<T, E: de::Error>(&self, result: mlua::Result<T>) -> Result<T, E> {
+    /// Converts a Lua error to a serde error, and saves the original in `lua_error`.
+    fn to_serde_result<T, E: de::Error>(&self, result: mlua::Result<T>) -> Result<T, E> {
         result.map_err(|error| {
-            self.failure.replace(Some(error));
+            self.lua_error.replace(Some(error));
             E::custom("failed")
         })
     }
@@ -109,7 +116,7 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
         if depth > DEPTH_MAX {
             return Err(decoder.reject("Found too many nested data structures"));
         }
-        decoder.to_serde::<_, D::Error>(decoder.budget.charge(VALUE_WORK))?;
+        decoder.to_serde_result::<_, D::Error>(decoder.budget.charge(VALUE_WORK))?;
         source.deserialize_any(Self { decoder, depth: depth + 1 })
     }
 }
@@ -147,33 +154,34 @@ impl<'de> Visitor<'de> for Seed<'_> {
 
     fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Value, E> {
         let decoder = self.decoder;
-        decoder.to_serde(decoder.budget.create_string(decoder.lua, bytes).map(Value::String))
+        decoder.to_serde_result(decoder.budget.create_string(decoder.lua, bytes).map(Value::String))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
         let decoder = self.decoder;
-        let (table, mut index) = (decoder.to_serde::<_, A::Error>(decoder.lua.create_table())?, 0);
+        let (table, mut index) =
+            (decoder.to_serde_result::<_, A::Error>(decoder.lua.create_table())?, 0);
         while let Some(value) = elements.next_element_seed(self)? {
             index += 1;
-            decoder.to_serde::<_, A::Error>(table.raw_set(index, value))?;
+            decoder.to_serde_result::<_, A::Error>(table.raw_set(index, value))?;
         }
         Ok(Value::Table(table))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let decoder = self.decoder;
-        let table = decoder.to_serde::<_, A::Error>(decoder.lua.create_table())?;
+        let table = decoder.to_serde_result::<_, A::Error>(decoder.lua.create_table())?;
         while let Some((key, value)) = entries.next_entry_seed(self, self)? {
             if key.is_table() || key.is_nil() || key.as_number().is_some_and(f64::is_nan) {
                 return Err(decoder.reject("a map's key must be a string, a number or a boolean"));
             }
-            if let Some(number) = convert::number(&key) {
+            if let Some(number) = convert::as_number(&key) {
                 // Charge for the key's hash collisions.
-                decoder.to_serde::<_, A::Error>(
-                    decoder.budget.meter(|meter| meter.record_number_key(number)),
+                decoder.to_serde_result::<_, A::Error>(
+                    decoder.budget.charge_metered(|meter| meter.record_number_key(number)),
                 )?;
             }
-            decoder.to_serde::<_, A::Error>(table.raw_set(key, value))?;
+            decoder.to_serde_result::<_, A::Error>(table.raw_set(key, value))?;
         }
         Ok(Value::Table(table))
     }

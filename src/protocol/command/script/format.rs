@@ -19,7 +19,7 @@ const DEFAULT_PRECISION: usize = 6;
 const FLAGS: &[u8] = b"-+ #0";
 
 /// `%s` without a precision copies a string of at least this length whole, NUL bytes included.
-const WHOLE_BYTES_MIN: usize = 100;
+const COPY_WHOLE_BYTES_MIN: usize = 100;
 
 /// The flags, width and precision between a `%` and its conversion letter.
 struct FormatSpec<'a> {
@@ -35,61 +35,62 @@ pub(super) fn format(
     mut template: &[u8],
     values: MultiValue,
 ) -> mlua::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
+    let mut output = Vec::new();
     // Each value with its argument number for error messages, followed by a `None` for a missing value.
     let mut values = (2..).zip(values.iter().map(Some).chain([None]));
     budget.charge_bytes(template.len())?;
     while let Some(percent) = memchr::memchr(b'%', template) {
-        bytes.extend_from_slice(&template[..percent]);
+        output.extend_from_slice(&template[..percent]);
         if let Some(rest) = template[percent + 1..].strip_prefix(b"%") {
             template = rest;
-            bytes.push(b'%');
+            output.push(b'%');
             continue;
         }
         budget.charge(CONVERSION_WORK)?;
         let (position, value) = values.next().unwrap_or_default();
-        let bad_argument =
-            |why: &str| library_error(lua, format!("bad argument #{position} to 'format' ({why})"));
+        let bad_argument = |reason: &str| {
+            library_error(lua, format!("bad argument #{position} to 'format' ({reason})"))
+        };
         let value = value.ok_or_else(|| bad_argument("no value"))?;
-        let (spec, rest) =
-            FormatSpec::parse(&template[percent + 1..]).map_err(|why| library_error(lua, why))?;
+        let (spec, rest) = FormatSpec::parse(&template[percent + 1..])
+            .map_err(|reason| library_error(lua, reason))?;
         let letter = rest.first().copied().unwrap_or_default();
         template = rest.get(1..).unwrap_or_default();
-        let expected =
-            |kind| bad_argument(&format!("{kind} expected, got {}", convert::kind(value)));
+        let wrong_type =
+            |kind| bad_argument(&format!("{kind} expected, got {}", convert::type_name(value)));
         match letter {
             b's' | b'q' => {
                 let mut text = Vec::new();
-                if !convert::append(value, convert::LUA_DIGITS, &mut text) {
-                    return Err(expected("string"));
+                if !convert::append_as_text(value, convert::LUA_DIGITS, &mut text) {
+                    return Err(wrong_type("string"));
                 }
                 if letter == b'q' {
-                    quote(&text, &mut bytes)
+                    quote(&text, &mut output)
                 } else {
-                    spec.write_text(&text, &mut bytes)
+                    spec.write_text(&text, &mut output)
                 }
             }
             b'c' | b'd' | b'i' | b'o' | b'u' | b'x' | b'X' | b'e' | b'E' | b'f' | b'g' | b'G' => {
                 let number =
-                    coerce_to_number(lua, budget, value)?.ok_or_else(|| expected("number"))?;
-                spec.write_number(letter, number, &mut bytes);
+                    coerce_to_number(lua, budget, value)?.ok_or_else(|| wrong_type("number"))?;
+                spec.write_number(letter, number, &mut output);
             }
             _ => {
                 let letter = letter.escape_ascii();
                 return Err(library_error(lua, format!("invalid option '%{letter}' to 'format'")));
             }
         }
-        if bytes.len() > MEMORY_BYTES_MAX {
+        if output.len() > MEMORY_BYTES_MAX {
             return Err(budget.abort(Abort::Memory));
         }
     }
-    bytes.extend_from_slice(template);
-    Ok(bytes)
+    output.extend_from_slice(template);
+    Ok(output)
 }
 
 /// Converts a number or a numeric string to a number. Returns `None` for any other value.
 fn coerce_to_number(lua: &Lua, budget: &Budget, value: &Value) -> mlua::Result<Option<f64>> {
-    let Value::String(text) = value else { return Ok(convert::number(value)) };
+    let Value::String(text) = value else { return Ok(convert::as_number(value)) };
     budget.charge(text.as_bytes().len() as u64)?;
     lua.coerce_number(value.clone())
 }
@@ -118,12 +119,12 @@ impl<'a> FormatSpec<'a> {
     }
 
     /// Implements `%s`.
-    fn write_text(&self, text: &[u8], bytes: &mut Vec<u8>) {
-        if self.precision.is_none() && text.len() >= WHOLE_BYTES_MIN {
-            return bytes.extend_from_slice(text);
+    fn write_text(&self, text: &[u8], output: &mut Vec<u8>) {
+        if self.precision.is_none() && text.len() >= COPY_WHOLE_BYTES_MIN {
+            return output.extend_from_slice(text);
         }
         let text = before_nul(text);
-        bytes.extend(self.padded(&text[..text.len().min(self.precision.unwrap_or(usize::MAX))]));
+        output.extend(self.padded(&text[..text.len().min(self.precision.unwrap_or(usize::MAX))]));
     }
 
     fn padded(&self, text: &[u8]) -> Vec<u8> {
@@ -136,15 +137,15 @@ impl<'a> FormatSpec<'a> {
     }
 
     /// Implements the numeric conversion `letter`.
-    fn write_number(&self, letter: u8, number: f64, bytes: &mut Vec<u8>) {
+    fn write_number(&self, letter: u8, number: f64, output: &mut Vec<u8>) {
         let argument = match letter {
-            b'c' => return bytes.extend_from_slice(before_nul(&self.padded(&[low_byte(number)]))),
+            b'c' => return output.extend_from_slice(before_nul(&self.padded(&[low_byte(number)]))),
             b'd' | b'i' => long(number).to_arg(),
             b'o' | b'u' | b'x' | b'X' => unsigned_long(number).to_arg(),
             // A NaN's sign depends on the processor, so drop it.
             _ if number.is_nan() => f64::NAN.to_arg(),
             b'e' | b'E' | b'g' | b'G' if number.is_finite() => {
-                return bytes.extend(self.format_scientific(letter, number));
+                return output.extend(self.format_scientific(letter, number));
             }
             _ => number.to_arg(),
         };
@@ -155,7 +156,7 @@ impl<'a> FormatSpec<'a> {
             (format!("%{flags}{width}{precision}{}", char::from(letter)), String::new());
         // The call fails only on a bad template or argument type, and both were checked.
         let _ = printf_c_locale(&mut text, template.as_str(), &mut [argument]);
-        bytes.extend(text.bytes());
+        output.extend(text.bytes());
     }
 
     /// Formats a finite number for `%e` or `%g`. `fish_printf` is not used here, because it can get the last digit
@@ -216,15 +217,15 @@ fn unsigned_long(number: f64) -> u64 {
 }
 
 /// Implements `%q`: appends `text` as a Lua string literal.
-fn quote(text: &[u8], bytes: &mut Vec<u8>) {
-    bytes.push(b'"');
+fn quote(text: &[u8], output: &mut Vec<u8>) {
+    output.push(b'"');
     for byte in text {
         match byte {
-            b'"' | b'\\' | b'\n' => bytes.extend([b'\\', *byte]),
-            b'\r' => bytes.extend(b"\\r"),
-            0 => bytes.extend(b"\\000"),
-            _ => bytes.push(*byte),
+            b'"' | b'\\' | b'\n' => output.extend([b'\\', *byte]),
+            b'\r' => output.extend(b"\\r"),
+            0 => output.extend(b"\\000"),
+            _ => output.push(*byte),
         }
     }
-    bytes.push(b'"');
+    output.push(b'"');
 }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use mlua::{Error, Lua, MultiValue, Table, Value};
 
 use super::budget::{Abort, BYTES_PER_UNIT, Budget, CodedError, MEMORY_BYTES_MAX, library_error};
-use super::portable::Text;
+use super::portable::StringArgument;
 use super::{Invocation, convert, lazy, sha1_hex};
 use crate::protocol::command::direct::keys::database_at;
 use crate::protocol::command::operation::{
@@ -27,7 +27,7 @@ use crate::protocol::store::Kind;
 const COMMAND_WORK: u64 = 100;
 const CELL_WORK: u64 = 100;
 
-/// The work charged from wire level 22 for each argument of a command, and for each element that one of the `COMBINING`
+/// The work charged from wire level 22 for each argument of a command, and for each element that one of the `COMBINING_PREFIXES`
 /// commands reads.
 const ARGUMENT_WORK: u64 = 5;
 const COMBINED_ELEMENT_WORK: u64 = 30;
@@ -48,7 +48,8 @@ const MESSAGE_OVERHEAD_BYTES: usize = 64;
 const REPL_ALL: f64 = 3.0;
 
 /// The name prefixes of the [`LINEAR`] commands that copy, hash or sort every element.
-const COMBINING: [&str; 7] = ["sdiff", "sinter", "sort", "sunion", "zdiff", "zinter", "zunion"];
+const COMBINING_PREFIXES: [&str; 7] =
+    ["sdiff", "sinter", "sort", "sunion", "zdiff", "zinter", "zunion"];
 
 /// The longest message that a script may publish, as for `PUBLISH`.
 const MESSAGE_BYTES_MAX: usize = 1_000_000;
@@ -103,7 +104,7 @@ pub(super) struct Host<'h, 'd> {
     /// The memory that the run's published messages take outside the interpreter.
     published_bytes: usize,
     /// The buffers for a command's arguments, which are reused: their bytes, and the range of each.
-    request: (Vec<u8>, Vec<Span>),
+    argument_buffers: (Vec<u8>, Vec<Span>),
 }
 
 /// The generator behind `math.random`.
@@ -140,7 +141,7 @@ impl<'h, 'd> Host<'h, 'd> {
             budget,
             has_written: false,
             published_bytes: 0,
-            request: (Vec::with_capacity(512), Vec::with_capacity(16)),
+            argument_buffers: (Vec::with_capacity(512), Vec::with_capacity(16)),
         }
     }
 
@@ -161,13 +162,13 @@ impl<'h, 'd> Host<'h, 'd> {
         values: &MultiValue,
         is_protected: bool,
     ) -> mlua::Result<Value> {
-        let (mut source, mut spans) = std::mem::take(&mut self.request);
+        let (mut source, mut spans) = std::mem::take(&mut self.argument_buffers);
         source.clear();
         spans.clear();
         let are_valid_arguments = values.iter().all(|value| {
             let start = source.len() as u32;
             let is_valid_argument = source.len() <= MEMORY_BYTES_MAX
-                && convert::append(value, ARGUMENT_DIGITS, &mut source);
+                && convert::append_as_text(value, ARGUMENT_DIGITS, &mut source);
             spans.push(Span { start, end: source.len() as u32 });
             is_valid_argument
         });
@@ -180,10 +181,10 @@ impl<'h, 'd> Host<'h, 'd> {
         } else {
             self.execute(Arguments { source: &source, spans: &spans })?
         };
-        let bytes = answer.bytes();
-        self.budget.charge_bytes(source.len() + bytes)?;
-        self.budget.meter(|_| ARGUMENT_WORK * spans.len() as u64)?;
-        self.request = (source, spans);
+        let answer_bytes = answer.bytes();
+        self.budget.charge_bytes(source.len() + answer_bytes)?;
+        self.budget.charge_metered(|_| ARGUMENT_WORK * spans.len() as u64)?;
+        self.argument_buffers = (source, spans);
         let answer = if let Answer::Refused(refused) = answer {
             error_reply(&refused.to_string())
         } else {
@@ -191,21 +192,24 @@ impl<'h, 'd> Host<'h, 'd> {
         };
         // Creating many Lua strings whose hashes collide takes quadratic time. Such a reply may become a *lazy* list
         // instead, which creates each string when the script reads it.
-        if let Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) =
-            &answer
+        if let Answer::Array(elements)
+        | Answer::Set(elements)
+        | Answer::Map(elements)
+        | Answer::Pairs(elements) = &answer
             && !self.cx.context.is_resp3
-            && let Some(list) = lazy::try_create(lua, self.budget, all)?
+            && let Some(list) = lazy::try_create(lua, self.budget, elements)?
         {
             return Ok(Value::Table(list));
         }
         self.budget.charge_reply(&answer)?;
         match answer {
             Answer::Misread(text) if !is_protected => Err(Error::external(CodedError(text))),
-            answer => {
-                self.budget.build_values(lua, bytes, convert::longest_string(&answer), || {
-                    convert::to_lua(lua, &answer, self.cx.context.is_resp3)
-                })
-            }
+            answer => self.budget.build_values(
+                lua,
+                answer_bytes,
+                convert::longest_string_len(&answer),
+                || convert::to_lua(lua, &answer, self.cx.context.is_resp3),
+            ),
         }
     }
 
@@ -225,7 +229,7 @@ impl<'h, 'd> Host<'h, 'd> {
             Err(_) => return Ok(error_reply("ERR Unknown Redis command called from script")),
         };
         let (command, cells_before) = (call.command, self.cx.cells_written());
-        if let Some(refusal) = self.refusal(&call) {
+        if let Some(refusal) = self.refusal_text(&call) {
             return Ok(error_reply(refusal));
         }
         // A `Step` is what a shard executes for a command. There is none for a command that is not about keys, and the
@@ -233,31 +237,31 @@ impl<'h, 'd> Host<'h, 'd> {
         // few commands and refuses the rest.
         let answer =
             match call.step(self.cx.now(), None).filter(|_| !command.flags.has(Flags::NOSCRIPT)) {
-                Some(Ok(step)) => self.perform(&call, &step)?,
+                Some(Ok(step)) => self.execute_on_keys(&call, &step)?,
                 Some(Err(parse_error)) => Answer::Misread(parse_error.text(command.name)),
                 None => self
                     .execute_keyless(&call)
                     .unwrap_or_else(|parse_error| Answer::Misread(parse_error.text(command.name))),
             };
-        let cells = self.cx.cells_written() - cells_before;
+        let cell_count = self.cx.cells_written() - cells_before;
         self.has_written |= command.flags.has(Flags::WRITE);
         // A stream read may find that its reply is too long (`TooMuch`) only after it has marked entries as delivered.
         // The script is then aborted, which undoes those writes.
-        let has_partial_write = cells > 0 && answer == Answer::Refused(Refused::TooMuch);
+        let has_partial_write = cell_count > 0 && answer == Answer::Refused(Refused::TooMuch);
         if has_partial_write
             || self.cx.exceeds_write_limit()
             || self.published_bytes > MEMORY_BYTES_MAX
         {
             return Err(self.budget.abort(Abort::Memory));
         }
-        self.budget.charge(CELL_WORK * cells as u64)?;
+        self.budget.charge(CELL_WORK * cell_count as u64)?;
         Ok(answer)
     }
 
     /// Returns the error text if this script may not make `call`.
-    fn refusal(&self, call: &Call<'_, '_>) -> Option<&'static str> {
+    fn refusal_text(&self, call: &Call<'_, '_>) -> Option<&'static str> {
         let (flags, context) = (call.command.flags, self.cx.context);
-        let has_key_outside_slots = |(first, last)| {
+        let has_key_outside_shard = |(first, last)| {
             call.keys().into_iter().flatten().any(|key| !(first..=last).contains(&slot_of(key)))
         };
         if flags.has(Flags::WRITE) && self.invocation.is_read_only {
@@ -269,7 +273,7 @@ impl<'h, 'd> Host<'h, 'd> {
             && !self.invocation.allows_oom
         {
             Some("OOM command not allowed when used memory > 'maxmemory'.")
-        } else if context.slots.is_some_and(has_key_outside_slots) {
+        } else if context.slots.is_some_and(has_key_outside_shard) {
             Some(
                 "ERR Script attempted to access a non local key in a cluster node: give its keys one hash tag and pass one in KEYS",
             )
@@ -280,12 +284,12 @@ impl<'h, 'd> Host<'h, 'd> {
 
     /// Executes a command on keys. A command that may do much more work than its reply's size suggests is charged for
     /// that work first.
-    fn perform(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<Answer> {
+    fn execute_on_keys(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<Answer> {
         let (cx, name) = (&mut *self.cx, call.command.name);
         let describe_command =
             || format!("'{}' in a script", name.to_ascii_uppercase().replace('|', " "));
         if cx.mode() == Mode::Eventual
-            && let Some(text) = step.refusal(cx.context.decides_locally, describe_command)
+            && let Some(text) = step.refusal_text(cx.context.decides_locally, describe_command)
         {
             return Ok(error_reply(&text));
         } else if step.spans_database() {
@@ -294,7 +298,7 @@ impl<'h, 'd> Host<'h, 'd> {
                     "ERR a script runs in one shard, so it cannot call commands on the whole database",
                 ));
             } else if name != "dbsize" {
-                self.budget.charge(KEY_WORK * cx.keys_in_all_databases() as u64)?;
+                self.budget.charge(KEY_WORK * cx.key_count_in_all_databases() as u64)?;
             }
         } else if LINEAR.binary_search(&name).is_ok() {
             self.charge_linear(call)?;
@@ -319,27 +323,28 @@ impl<'h, 'd> Host<'h, 'd> {
     /// Charges the budget for a command whose work grows with the size of its keys.
     fn charge_linear(&mut self, call: &Call<'_, '_>) -> mlua::Result<()> {
         let (cx, name) = (&mut *self.cx, call.command.name);
-        let size = |key: &[u8]| {
+        let size_in_work_units = |key: &[u8]| {
             cx.read(key, |view| match view.kind() {
                 Some(Kind::Text) => view.text().map_or(0, |text| text.len() / BYTES_PER_UNIT),
-                kind => kind.map_or(0, |kind| view.count_of(kind)),
+                kind => kind.map_or(0, |kind| view.live_count(kind)),
             })
         };
-        let sizes: Vec<_> = call.keys().into_iter().flatten().map(size).collect();
-        let elements = sizes.iter().sum::<usize>() as u64;
-        self.budget.charge(elements)?;
-        if COMBINING.iter().any(|prefix| name.starts_with(prefix)) {
+        let sizes: Vec<_> = call.keys().into_iter().flatten().map(size_in_work_units).collect();
+        let total_size = sizes.iter().sum::<usize>() as u64;
+        self.budget.charge(total_size)?;
+        if COMBINING_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             // `SINTER` copies the smallest set and `SDIFF` the first, and both look up its members in the other sets.
             // So they are charged for that set's size times the number of sets. The first key of a `STORE` form is the
             // destination, which is not read.
             let inputs = sizes.get(usize::from(name.ends_with("store"))..).unwrap_or_default();
-            let copied = match name {
+            let copied_set_size = match name {
                 _ if name.starts_with("sinter") => inputs.iter().min(),
                 _ if name.starts_with("sdiff") => inputs.first(),
                 _ => None,
             };
-            let elements_read = copied.map_or(elements, |size| (size * inputs.len()) as u64);
-            self.budget.meter(|_| COMBINED_ELEMENT_WORK * elements_read)?;
+            let elements_read =
+                copied_set_size.map_or(total_size, |size| (size * inputs.len()) as u64);
+            self.budget.charge_metered(|_| COMBINED_ELEMENT_WORK * elements_read)?;
         }
         Ok(())
     }
@@ -440,7 +445,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     redis.set("error_reply", lua.create_function(table_builder("err"))?)?;
     redis.set("status_reply", lua.create_function(table_builder("ok"))?)?;
     let budget = Rc::clone(budget);
-    let sha1hex = move |_: &Lua, text: Text| {
+    let sha1hex = move |_: &Lua, text: StringArgument| {
         budget.charge(SHA1_WORK + text.as_bytes().len() as u64).map(|()| sha1_hex(&text.as_bytes()))
     };
     redis.set("sha1hex", lua.create_function(sha1hex)?)?;
@@ -473,10 +478,10 @@ pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()
             Ok((fraction * (max - min + 1.0)).floor() + min)
         } else {
             let (_, second_argument) = bounds;
-            let bad_argument = 1 + u8::from(second_argument.is_some());
+            let bad_position = 1 + u8::from(second_argument.is_some());
             Err(library_error(
                 lua,
-                format!("bad argument #{bad_argument} to 'random' (interval is empty)"),
+                format!("bad argument #{bad_position} to 'random' (interval is empty)"),
             ))
         }
     };

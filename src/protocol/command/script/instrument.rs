@@ -30,14 +30,14 @@ use std::ops::Range;
 
 use super::chains::{Numbers, Strings};
 use super::meter::operand_work;
-use super::source::{GUARD, next_token};
+use super::source::{KEY_GUARD, next_token};
 
 /// The nesting depth at which the rewriter stops recursing. Lua itself refuses sources that nest more than 200 levels.
 const DEPTH_MAX: usize = 220;
 
 /// The most parts of a path to a table that the guard `key` accepts (`tables.lua`): a variable and two keys, as in
 /// `t.a.b`.
-const PATH_MAX: usize = 3;
+const PATH_PARTS_MAX: usize = 3;
 
 /// A rewritten source.
 pub(super) struct Instrumented {
@@ -51,7 +51,7 @@ pub(super) struct Cost {
     /// The compiler's work beyond reading the source. One part is hash collisions among constants. The other is
     /// quadratic in the number of `and`, `or`, `elseif` and `break`: Lua keeps their pending jumps in linked lists, and
     /// walks to the end of a list to append one. So the nth in a list costs n.
-    pub(super) compiling: u64,
+    pub(super) compile_work: u64,
     /// The most hidden work that one of the source's constants can cause in a single instruction.
     pub(super) hidden_work_max: u64,
 }
@@ -71,9 +71,9 @@ struct Rewriter<'a> {
     /// The token ranges to wrap in parentheses, each with its opening text. Inner ranges come first.
     wraps: Vec<(Range<usize>, String)>,
     /// The positions of the operators that become commas.
-    commas: Vec<usize>,
+    operators_to_commas: Vec<usize>,
     /// The number of `break` statements so far.
-    breaks: u64,
+    break_count: u64,
     cost: Cost,
 }
 
@@ -90,8 +90,8 @@ pub(super) fn instrument(source: &[u8], is_exact: bool, samples_tables: bool) ->
         samples_tables,
         key_guard_arguments: Vec::new(),
         wraps,
-        commas: Vec::new(),
-        breaks: 0,
+        operators_to_commas: Vec::new(),
+        break_count: 0,
         cost,
     };
     rewriter.measure_constants();
@@ -161,7 +161,7 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Wraps a range of tokens in a call of `guard`.
-    fn wrap(&mut self, tokens: Range<usize>, guard: &str) {
+    fn wrap_in_guard(&mut self, tokens: Range<usize>, guard: &str) {
         self.enclose(tokens, format!(" __quorumor_{guard}("));
     }
 
@@ -176,8 +176,8 @@ impl<'a> Rewriter<'a> {
     /// `operator` with a comma. The call gets extra parentheses. Otherwise `return a % b` would become a tail call, and
     /// an error in it would lose its line number.
     fn rewrite_as_call(&mut self, start: usize, operator: usize, guard: &str) {
-        self.commas.push(operator);
-        self.wrap(start..self.cursor, guard);
+        self.operators_to_commas.push(operator);
+        self.wrap_in_guard(start..self.cursor, guard);
         self.enclose(start..self.cursor, "(".to_owned());
     }
 
@@ -193,7 +193,7 @@ impl<'a> Rewriter<'a> {
                 self.enclose(start..self.cursor, format!("({name}~={name} and'nan'or "));
             }
             token if self.cursor == start + 1 && token != b"..." => {}
-            _ => self.wrap(start..self.cursor, "text"),
+            _ => self.wrap_in_guard(start..self.cursor, "text"),
         }
     }
 
@@ -205,7 +205,7 @@ impl<'a> Rewriter<'a> {
             if is_number(token) {
                 let number = str::from_utf8(token).ok().and_then(|text| text.parse().ok());
                 let work = number.map_or(0, |number| numbers.add(number).work);
-                self.cost.compiling += work;
+                self.cost.compile_work += work;
             } else if is_string(token) || is_name(token) {
                 let quote_length = match token {
                     [b'[', rest @ ..] => 2 + rest.iter().take_while(|byte| **byte == b'=').count(),
@@ -214,7 +214,7 @@ impl<'a> Rewriter<'a> {
                 let text = token
                     .get(quote_length..token.len().saturating_sub(quote_length))
                     .unwrap_or_default();
-                self.cost.compiling += strings.add(text).work;
+                self.cost.compile_work += strings.add(text).work;
                 // `text` is the literal as written, with its escapes undecoded. Any escape may stand for a zero byte,
                 // for which `operand_work` charges 2, so add that for each backslash.
                 let work = operand_work(text) + 2 * memchr::memchr_iter(b'\\', text).count() as u64;
@@ -230,7 +230,7 @@ impl<'a> Rewriter<'a> {
             return;
         }
         self.depth += 1;
-        let mut branches = 0;
+        let mut elseif_count = 0;
         loop {
             let (start, token) = (self.cursor, self.peek());
             self.read_expression();
@@ -244,12 +244,12 @@ impl<'a> Rewriter<'a> {
                 b"do" | b"if" => self.read_block(),
                 b"[" => self.read_index(),
                 b"elseif" => {
-                    branches += 1;
-                    self.cost.compiling += branches;
+                    elseif_count += 1;
+                    self.cost.compile_work += elseif_count;
                 }
                 b"break" => {
-                    self.breaks += 1;
-                    self.cost.compiling += self.breaks;
+                    self.break_count += 1;
+                    self.cost.compile_work += self.break_count;
                 }
                 _ => {}
             }
@@ -263,14 +263,14 @@ impl<'a> Rewriter<'a> {
         self.read_block();
         let is_literal = self.cursor == start + 2 && is_number(self.token(start));
         if self.is_exact && !is_literal {
-            self.wrap(start..self.cursor.saturating_sub(1), "index");
+            self.wrap_in_guard(start..self.cursor.saturating_sub(1), "index");
         }
     }
 
     /// Reads an expression, if one starts here.
     fn read_expression(&mut self) {
         // The number of `and` and `or` so far, and the tokens of a comparison's left side while its right side is read.
-        let (mut logical_operators, mut left_of_comparison) = (0, None);
+        let (mut logical_operator_count, mut left_of_comparison) = (0, None);
         loop {
             let start = self.cursor;
             if !self.read_term() {
@@ -282,15 +282,15 @@ impl<'a> Rewriter<'a> {
                 && !(self.cursor == start + 1 && is_number(self.token(start)));
             if let Some(left) = left_of_comparison.take().filter(|_| may_be_string && self.is_exact)
             {
-                self.wrap(left, "operand");
+                self.wrap_in_guard(left, "operand");
             }
             match self.peek() {
                 b"<" | b"<=" | b">" | b">=" => {
                     left_of_comparison = may_be_string.then_some(start..self.cursor)
                 }
                 b"and" | b"or" => {
-                    logical_operators += 1;
-                    self.cost.compiling += logical_operators;
+                    logical_operator_count += 1;
+                    self.cost.compile_work += logical_operator_count;
                 }
                 b"==" | b"~=" => {}
                 _ => return,
@@ -305,9 +305,9 @@ impl<'a> Rewriter<'a> {
     /// In Lua, `^` binds tightest and groups from the right. Then come `*`, `/` and `%`, which form a *product*, then
     /// `+` and `-`, and last `..`.
     fn read_term(&mut self) -> bool {
-        let (first, mut is_concatenation) = (self.cursor, false);
+        let (term_start, mut is_concatenation) = (self.cursor, false);
         // The first token of the current operand of `..`, and of the current product.
-        let (mut operand_start, mut product_start) = (first, first);
+        let (mut operand_start, mut product_start) = (term_start, term_start);
         // The position of a `%` that awaits the end of its right side.
         let mut pending_modulo = None;
         // The same for a chain of `^`: the start of each base, and the position of its operator.
@@ -320,14 +320,14 @@ impl<'a> Rewriter<'a> {
             if !self.read_operand() {
                 return false;
             }
-            let before = if start > first { self.token(start - 1) } else { b"" };
+            let previous_token = if start > term_start { self.token(start - 1) } else { b"" };
             // Arithmetic converts a string to a number, which can be slow.
-            let is_converted =
-                before != b"not" && (is_arithmetic(before) || is_arithmetic(self.peek()));
-            if self.is_exact && before == b"#" {
-                self.wrap(start..self.cursor, "sized");
-            } else if self.is_exact && is_converted && !is_number(token) {
-                self.wrap(start..self.cursor, "operand");
+            let is_arithmetic_operand = previous_token != b"not"
+                && (is_arithmetic(previous_token) || is_arithmetic(self.peek()));
+            if self.is_exact && previous_token == b"#" {
+                self.wrap_in_guard(start..self.cursor, "sized");
+            } else if self.is_exact && is_arithmetic_operand && !is_number(token) {
+                self.wrap_in_guard(start..self.cursor, "operand");
             }
             let next = self.peek();
             if next == b"^" {
@@ -357,7 +357,7 @@ impl<'a> Rewriter<'a> {
             }
         }
         if is_concatenation {
-            self.wrap(first..self.cursor, "made");
+            self.wrap_in_guard(term_start..self.cursor, "made");
         }
         true
     }
@@ -368,7 +368,7 @@ impl<'a> Rewriter<'a> {
         self.cursor += 1;
         match token {
             b"nil" | b"true" | b"false" => {}
-            b"..." => self.wrap(self.cursor - 1..self.cursor, "many"),
+            b"..." => self.wrap_in_guard(self.cursor - 1..self.cursor, "many"),
             b"{" => self.read_block(),
             b"function" => {
                 // Skip the function's name and parameters.
@@ -403,7 +403,7 @@ impl<'a> Rewriter<'a> {
         loop {
             let (token, start) = (self.peek(), self.cursor + 1);
             self.cursor = start;
-            let following = self.peek();
+            let next_token_text = self.peek();
             match token {
                 b"." | b":" => self.cursor += 1,
                 b"[" => self.read_index(),
@@ -411,22 +411,23 @@ impl<'a> Rewriter<'a> {
                 _ if is_string(token) => {}
                 _ => return self.cursor -= 1,
             }
-            if let Some(path) = path.as_ref().filter(|_| self.samples_tables && following == GUARD)
+            if let Some(path) =
+                path.as_ref().filter(|_| self.samples_tables && next_token_text == KEY_GUARD)
             {
                 // The cursor is just past the `)]` of `[key(k)]`.
                 self.key_guard_arguments.push((self.cursor - 2, format!(",{}", path.join(","))));
             }
             let path_part = match token {
-                b"." => Some(format!("'{}'", text(following))),
+                b"." => Some(format!("'{}'", text(next_token_text))),
                 b"[" if self.cursor == start + 2
-                    && (is_name(following) || is_number(following)) =>
+                    && (is_name(next_token_text) || is_number(next_token_text)) =>
                 {
-                    Some(text(following))
+                    Some(text(next_token_text))
                 }
                 _ => None,
             };
             path = path
-                .filter(|path| path.len() < PATH_MAX)
+                .filter(|path| path.len() < PATH_PARTS_MAX)
                 .zip(path_part)
                 .map(|(path, path_part)| [path, vec![path_part]].concat());
         }
@@ -440,7 +441,9 @@ impl<'a> Rewriter<'a> {
         const OPENING: u8 = 2;
         let mut edits = Vec::with_capacity(2 * self.wraps.len());
         let mut source = self.source.to_vec();
-        self.commas.iter().for_each(|operator| source[self.tokens[*operator].start] = b',');
+        self.operators_to_commas
+            .iter()
+            .for_each(|operator| source[self.tokens[*operator].start] = b',');
         // Outer ranges go first, and the stable sort below keeps them first among openings at one offset.
         for (tokens, opening) in self.wraps.iter().rev() {
             edits.push((self.tokens[tokens.start].start, OPENING, opening.clone()));
@@ -457,13 +460,13 @@ impl<'a> Rewriter<'a> {
         edits.sort_by_key(|(offset, order, _)| (*offset, *order));
         // Guards that end at the same token need only one `;`.
         edits.dedup_by(|one, other| matches!(*one, (_, SEMICOLON, _)) && one == other);
-        let (mut output, mut copied) = (Vec::with_capacity(self.source.len()), 0);
+        let (mut output, mut copied_up_to) = (Vec::with_capacity(self.source.len()), 0);
         for (offset, _, text) in edits {
-            output.extend_from_slice(&source[copied..offset]);
+            output.extend_from_slice(&source[copied_up_to..offset]);
             output.extend_from_slice(text.as_bytes());
-            copied = offset;
+            copied_up_to = offset;
         }
-        output.extend_from_slice(&source[copied..]);
+        output.extend_from_slice(&source[copied_up_to..]);
         output
     }
 }

@@ -6,12 +6,12 @@ use std::rc::Rc;
 use mlua::{Integer, Lua, LuaString, Table, Value};
 
 use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, library_error};
-use super::convert::{LUA_DIGITS, format, kind, number};
+use super::convert::{LUA_DIGITS, as_number, format_number, type_name};
 use super::document::{DEPTH_MAX, Decoder, VALUE_WORK, count_keys};
 
 /// cjson passes invalid UTF-8 through, but `serde_json` rejects it. So for parsing, each invalid byte is mapped to a
 /// character of the private-use range that starts here, and afterwards back.
-const ESCAPED_BYTES: u32 = 0x10_fe00;
+const ESCAPED_BYTES_START: u32 = 0x10_fe00;
 
 /// Scanning this many bytes of text costs one unit of the script's budget.
 const SCANNED_BYTES_PER_UNIT: u64 = 4;
@@ -25,14 +25,14 @@ const SPARSE_RATIO: Integer = 2;
 const SPECIAL_BYTES: &[u8] = b"\"\\/\x08\x0c\n\r\t";
 const ESCAPE_LETTERS: &[u8] = b"\"\\/bfnrt";
 
-const INVALID: &str = "the text is not valid JSON";
+const INVALID_TEXT_ERROR: &str = "the text is not valid JSON";
 
 pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     let (cjson, shared_budget) = (lua.create_table()?, Rc::clone(budget));
     let encode = move |lua: &Lua, value: Value| {
         let mut encoder = Encoder { lua, budget: &shared_budget, text: Vec::new() };
         encoder.write_value(&value, 0)?;
-        shared_budget.meter(|_| encoder.text.len() as u64 / 2)?;
+        shared_budget.charge_metered(|_| encoder.text.len() as u64 / 2)?;
         shared_budget.create_string(lua, &encoder.text)
     };
     cjson.set("encode", lua.create_function(encode)?)?;
@@ -52,11 +52,17 @@ fn decode(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<Value> {
     let (text, decoder) = match str::from_utf8(bytes) {
         Ok(text) => (
             Cow::Borrowed(text),
-            Decoder::new(lua, budget, Value::NULL, |text| text.as_bytes().into(), INVALID),
+            Decoder::new(
+                lua,
+                budget,
+                Value::NULL,
+                |text| text.as_bytes().into(),
+                INVALID_TEXT_ERROR,
+            ),
         ),
         Err(_) => (
             Cow::Owned(escape_invalid_utf8(bytes)),
-            Decoder::new(lua, budget, Value::NULL, restore_invalid_utf8, INVALID),
+            Decoder::new(lua, budget, Value::NULL, restore_invalid_utf8, INVALID_TEXT_ERROR),
         ),
     };
     let mut source = serde_json::Deserializer::from_str(&text);
@@ -66,7 +72,7 @@ fn decode(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<Value> {
 }
 
 fn escape_invalid_utf8(bytes: &[u8]) -> String {
-    let escaped = |byte: &u8| char::from_u32(ESCAPED_BYTES + u32::from(*byte));
+    let escaped = |byte: &u8| char::from_u32(ESCAPED_BYTES_START + u32::from(*byte));
     bytes
         .utf8_chunks()
         .flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().filter_map(escaped)))
@@ -77,7 +83,7 @@ fn restore_invalid_utf8(text: &str) -> Cow<'_, [u8]> {
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
         match u32::from(character)
-            .checked_sub(ESCAPED_BYTES)
+            .checked_sub(ESCAPED_BYTES_START)
             .and_then(|byte| u8::try_from(byte).ok())
         {
             Some(byte) => bytes.push(byte),
@@ -94,15 +100,15 @@ struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    fn encode_error(&self, value: &Value, why: &str) -> mlua::Error {
-        library_error(self.lua, format!("Cannot serialise {}: {why}", kind(value)))
+    fn encode_error(&self, value: &Value, reason: &str) -> mlua::Error {
+        library_error(self.lua, format!("Cannot serialise {}: {reason}", type_name(value)))
     }
 
     fn write_value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.charge(VALUE_WORK)?;
-        match (value, number(value)) {
+        match (value, as_number(value)) {
             (_, Some(number)) if number.is_finite() => {
-                self.text.extend(format(number, LUA_DIGITS).bytes())
+                self.text.extend(format_number(number, LUA_DIGITS).bytes())
             }
             (_, Some(_)) => return Err(self.encode_error(value, "must not be NaN or Inf")),
             // `cjson.null` is a light userdata.
@@ -144,10 +150,10 @@ impl Encoder<'_> {
     /// Encodes a table as an array if all its keys are positive integers. Any other table, including an empty one,
     /// becomes an object.
     fn write_table(&mut self, value: &Value, table: &Table, depth: usize) -> mlua::Result<()> {
-        let (count, highest_key) = count_keys(self.lua, self.budget, table)?;
+        let (key_count, highest_key) = count_keys(self.lua, self.budget, table)?;
         let start = self.text.len();
         let [opening, closing] = match highest_key.filter(|last| *last > 0) {
-            Some(last) if last > SPARSE_SAFE && last > SPARSE_RATIO * count => {
+            Some(last) if last > SPARSE_SAFE && last > SPARSE_RATIO * key_count => {
                 return Err(self.encode_error(value, "excessively sparse array"));
             }
             Some(last) => {
@@ -174,9 +180,9 @@ impl Encoder<'_> {
 
     fn write_member(&mut self, key: &Value, value: &Value, depth: usize) -> mlua::Result<()> {
         self.text.push(b',');
-        match (key, number(key)) {
+        match (key, as_number(key)) {
             (Value::String(name), _) => self.write_string(&name.as_bytes())?,
-            (_, Some(number)) => self.write_string(format(number, LUA_DIGITS).as_bytes())?,
+            (_, Some(number)) => self.write_string(format_number(number, LUA_DIGITS).as_bytes())?,
             _ => return Err(self.encode_error(key, "table key must be a number or string")),
         }
         self.text.push(b':');

@@ -1,5 +1,5 @@
 -- Expressions that have differed between platforms, or might, each with the text that all must give.
--- A node's fingerprint is a hash of their results and of the memory that they take: see `fingerprint` in `mod.rs`.
+-- A node's self-test hash is a hash of their results and of the memory that they take: see `self_test_hash` in `mod.rs`.
 local zero, huge, three, long = 0, math.huge, 3, ("ab"):rep(5000)
 local nan, h = zero / zero, 2147483646
 

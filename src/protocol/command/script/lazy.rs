@@ -66,9 +66,9 @@ pub(super) fn try_create(
     budget: &Budget,
     elements: &[Answer],
 ) -> mlua::Result<Option<Table>> {
-    let is_flat =
+    let is_scalar =
         |element: &Answer| matches!(element, Answer::Bulk(_) | Answer::Nil | Answer::Double(_));
-    if !budget.is_exact() || elements.len() < ELEMENTS_MIN || !elements.iter().all(is_flat) {
+    if !budget.is_exact() || elements.len() < ELEMENTS_MIN || !elements.iter().all(is_scalar) {
         return Ok(None);
     }
     budget.charge(ELEMENT_WORK * elements.len() as u64)?;

@@ -27,18 +27,18 @@ const ESTIMATE_MAX: u64 = 50_000_000;
 
 /// The work of collisions counts this many times in the estimate, so that a script with many collisions restarts early.
 /// That helps the script: the work of the estimated pass counts against the budget of the exact pass.
-const COLLISION_FACTOR: u64 = 8;
+const COLLISION_WEIGHT: u64 = 8;
 
 /// The estimate ignores this much hidden work in each instruction.
-const HIDDEN_WORK_FREE: u64 = 8;
+const HIDDEN_WORK_IGNORED: u64 = 8;
 
 /// The work of measuring a string or number for the meter. A value that is new costs the same again, for adding it to
 /// the meter's tables.
 const VALUE_WORK: u64 = 20;
 
-/// The first `UNMEASURED_STRINGS` strings of up to `SHORT_BYTES` in a pass are not measured, which spares most scripts
-/// the cost. `meter.lua` has the same two numbers.
-const UNMEASURED_STRINGS: u32 = 64;
+/// The first `UNMEASURED_STRINGS_MAX` strings of up to `SHORT_BYTES` in a pass are not measured, which spares most scripts
+/// the cost. `charge_metered.lua` has the same two numbers.
+const UNMEASURED_STRINGS_MAX: u32 = 64;
 const SHORT_BYTES: usize = 64;
 
 /// Recording this many bytes of a string costs one unit of work.
@@ -61,20 +61,20 @@ pub(super) enum Pass {
 pub(super) struct Meter {
     is_exact: bool,
     /// How many short strings have gone unmeasured so far.
-    unmeasured_strings: u32,
+    unmeasured_string_count: u32,
     /// Models of Lua's hash tables for strings and for numeric keys, which predict their collisions.
     strings: Strings,
     numbers: Numbers,
     /// The most hidden work that one instruction can do with the values created so far.
     hidden_work_max: u64,
-    /// An upper bound on the hidden work so far, with collisions weighted by `COLLISION_FACTOR`.
+    /// An upper bound on the hidden work so far, with collisions weighted by `COLLISION_WEIGHT`.
     estimate: u64,
     /// In an exact pass, the strings in long hash chains. `forget_collected` finds out which of them were garbage.
     colliding_strings: Vec<Vec<u8>>,
     /// The work of collisions since the last garbage collection.
     collision_work: u64,
     /// The work of collisions below which another garbage collection is not worthwhile.
-    collision_work_min: u64,
+    gc_threshold: u64,
 }
 
 /// Returns an upper bound on the work of comparing a string or converting it to a number. A conversion reads the
@@ -92,17 +92,18 @@ pub(super) fn operand_work(bytes: &[u8]) -> u64 {
     (bytes.len() / COMPARED_BYTES_PER_UNIT + digits / 4 + 2 * zeros) as u64
 }
 
-/// Adds the functions through which `meter.lua` and `exact.lua` report work to `native`, the table of Rust functions
+/// Adds the functions through which `charge_metered.lua` and `exact.lua` report work to `native`, the table of Rust functions
 /// for the sandbox.
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     let shared_budget = Rc::clone(budget);
     let record_string = move |_: &Lua, text: LuaString| {
-        shared_budget.meter(|meter| meter.record_string(&text.as_bytes()))
+        shared_budget.charge_metered(|meter| meter.record_string(&text.as_bytes()))
     };
     native.set("note", lua.create_function(record_string)?)?;
     let shared_budget = Rc::clone(budget);
-    let record_key =
-        move |_: &Lua, number: f64| shared_budget.meter(|meter| meter.record_number_key(number));
+    let record_key = move |_: &Lua, number: f64| {
+        shared_budget.charge_metered(|meter| meter.record_number_key(number))
+    };
     native.set("note_key", lua.create_function(record_key)?)?;
     let shared_budget = Rc::clone(budget);
     native.set("scan", lua.create_function(move |_, ()| shared_budget.charge_traversal())?)?;
@@ -113,7 +114,7 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     native.set("charge_operand", lua.create_function(operand)?)?;
     let shared_budget = Rc::clone(budget);
     let index = move |_: &Lua, key: Value| {
-        shared_budget.meter(|meter| VALUE_WORK + meter.lookup_work(&key))
+        shared_budget.charge_metered(|meter| VALUE_WORK + meter.lookup_work(&key))
     };
     native.set("charge_index", lua.create_function(index)?)
 }
@@ -125,8 +126,8 @@ impl Meter {
 
     /// Records a string, and returns the work of creating it.
     pub(super) fn record_string(&mut self, bytes: &[u8]) -> u64 {
-        if bytes.len() <= SHORT_BYTES && self.unmeasured_strings < UNMEASURED_STRINGS {
-            self.unmeasured_strings += 1;
+        if bytes.len() <= SHORT_BYTES && self.unmeasured_string_count < UNMEASURED_STRINGS_MAX {
+            self.unmeasured_string_count += 1;
             return 0;
         }
         let insertion = self.strings.add(bytes);
@@ -135,7 +136,7 @@ impl Meter {
         }
         if insertion.work > 0 {
             self.raise_hidden_work_max(self.strings.lookup_work(bytes));
-            self.estimate += COLLISION_FACTOR * insertion.work;
+            self.estimate += COLLISION_WEIGHT * insertion.work;
             self.collision_work += insertion.work;
             self.colliding_strings
                 .extend((self.is_exact && insertion.is_new).then(|| bytes.to_vec()));
@@ -156,7 +157,7 @@ impl Meter {
     pub(super) fn lookup_work(&self, key: &Value) -> u64 {
         match key {
             Value::String(text) => self.strings.lookup_work(&text.as_bytes()),
-            other => convert::number(other).map_or(0, |number| self.numbers.lookup_work(number)),
+            other => convert::as_number(other).map_or(0, |number| self.numbers.lookup_work(number)),
         }
     }
 
@@ -177,14 +178,14 @@ impl Meter {
     }
 
     fn tick_estimate(&self) -> u64 {
-        self.hidden_work_max.saturating_sub(HIDDEN_WORK_FREE) * u64::from(TICK_INSTRUCTIONS)
+        self.hidden_work_max.saturating_sub(HIDDEN_WORK_IGNORED) * u64::from(TICK_INSTRUCTIONS)
     }
 
-    /// Whether an exact pass should collect garbage now, which may shorten the hash chains. `collection_work` is what
+    /// Whether an exact pass should collect garbage now, which may shorten the hash chains. `gc_work` is what
     /// that would cost. Collisions must have cost more than twice as much since the last collection, and more than
-    /// `collision_work_min`.
-    pub(super) fn wants_collection(&self, collection_work: u64) -> bool {
-        self.is_exact && self.collision_work > self.collision_work_min.max(2 * collection_work)
+    /// `gc_threshold`.
+    pub(super) fn wants_gc(&self, gc_work: u64) -> bool {
+        self.is_exact && self.collision_work > self.gc_threshold.max(2 * gc_work)
     }
 
     /// Returns the work that [`Self::forget_collected`] would take.
@@ -213,7 +214,7 @@ impl Meter {
         }
         // The remaining strings are in use. Before the next collection, wait until collisions have cost four times as
         // much as checking these strings again.
-        (self.collision_work, self.collision_work_min) = (0, 4 * self.forgetting_work());
+        (self.collision_work, self.gc_threshold) = (0, 4 * self.forgetting_work());
         lua.gc_collect()
     }
 }

@@ -12,7 +12,7 @@
 //! | Time, random numbers | Both come from the `Moment` (`host`) |
 //! | When a script is stopped | Limits count instructions and bytes, not time. A script that exceeds one in a reused interpreter runs again in a fresh one, which decides (`runtime`) |
 //! | The time that one instruction takes, as with hash collisions | That work is predicted from the script's values (`meter`), or from samples of its tables (`tables.lua`, `inheritance`) |
-//! | Results of the processor and the C library | Our own functions replace them (`portable`), and `fingerprint` checks that builds agree |
+//! | Results of the processor and the C library | Our own functions replace them (`portable`), and `self_test_hash` checks that builds agree |
 //! | Error texts of dependencies | Replaced with our own (`runtime`, `document`) |
 //! | State left by earlier scripts | Globals and libraries are read-only (`prelude.lua`) |
 //! | The order of `KEYS` and `SCAN` | Sorted (`host`) |
@@ -60,7 +60,7 @@ use crate::protocol::store::Store;
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 
 /// The most work that compiling may take, beyond reading the source. The unit is about one Lua instruction.
-const COMPILING_WORK_MAX: u64 = 20_000_000;
+const COMPILE_WORK_MAX: u64 = 20_000_000;
 
 /// The compression level of a script's code: zlib's default.
 const DEFLATE_LEVEL: u8 = 6;
@@ -98,7 +98,7 @@ pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
 /// Hashes the result, memory and work of `known.lua` in this build. That script has the expressions whose results could
 /// differ between platforms, so builds with different fingerprints must not run the same scripts. Returns 0 if the
 /// script fails.
-pub(crate) fn fingerprint() -> u64 {
+pub(crate) fn self_test_hash() -> u64 {
     let Ok(script) = Script::compile(include_bytes!("known.lua")) else { return 0 };
     let (sha, code, keys, arguments) =
         (&script.sha, Argument(&script.code), Vec::new(), Vec::new());
@@ -107,7 +107,7 @@ pub(crate) fn fingerprint() -> u64 {
     let (store, moment) = (Store::new(0), Moment { wall: WallTime(0), dice: 0 });
     let mut cx =
         Execution::new(store.reader(), Some(&store), moment, Mode::Strong, Origin(0).into());
-    match runtime::measure(&mut cx, &invocation) {
+    match runtime::run_self_test(&mut cx, &invocation) {
         Some((Answer::Bulk(text), bytes, work)) => {
             XxHash3_64::oneshot(&[text, format!(" {bytes} {work}").into_bytes()].concat())
         }
@@ -127,8 +127,8 @@ impl Script {
         // `instrument` inserts the calls that measure a script's work, and also estimates the cost of compiling. Use
         // the settings of a script's first attempt to run at the latest wire level.
         let (is_exact, samples_tables) = (false, true);
-        if instrument::instrument(lua_source, is_exact, samples_tables).cost.compiling
-            > COMPILING_WORK_MAX
+        if instrument::instrument(lua_source, is_exact, samples_tables).cost.compile_work
+            > COMPILE_WORK_MAX
         {
             return Err(CommandError::Text(
                 "ERR the script has too many similar constants or chained conditions to compile quickly; pass data as arguments",
@@ -194,7 +194,7 @@ impl<'a> Invocation<'a> {
         // A script's `SELECT` and `redis.setresp` must not outlast it.
         let context = cx.context;
         // Let the script's commands see its own earlier writes.
-        cx.stage();
+        cx.start_staging();
         let answer = runtime::run(cx, self);
         cx.context = context;
         answer

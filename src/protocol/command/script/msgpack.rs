@@ -7,9 +7,9 @@ use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
 use rmp::encode;
 
 use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, library_error};
-use super::convert::number;
+use super::convert::as_number;
 use super::document::{Decoder, VALUE_WORK, count_keys};
-use super::portable::Text;
+use super::portable::StringArgument;
 
 /// Tables nested deeper are packed as nil, as in lua-cmsgpack.
 const NESTING_MAX: usize = 16;
@@ -20,7 +20,7 @@ const RESULTS_MAX: usize = 7_000;
 /// The bits of the NaN that is packed for every NaN: the quiet one without a sign.
 const CANONICAL_NAN_BITS: u64 = 0x7ff8 << 48;
 
-const INVALID: &str = "the text is not valid MessagePack";
+const INVALID_TEXT_ERROR: &str = "the text is not valid MessagePack";
 
 pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     let (cmsgpack, shared_budget) = (lua.create_table()?, Rc::clone(budget));
@@ -37,19 +37,20 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     };
     cmsgpack.set("pack", lua.create_function(pack_all)?)?;
     let shared_budget = Rc::clone(budget);
-    let unpack_all = move |lua: &Lua, text: Text| {
+    let unpack_all = move |lua: &Lua, text: StringArgument| {
         unpack(lua, &shared_budget, &text, usize::MAX, 0).map(|(_, values)| values)
     };
     cmsgpack.set("unpack", lua.create_function(unpack_all)?)?;
     let shared_budget = Rc::clone(budget);
-    let unpack_one = move |lua: &Lua, (text, from): (Text, Option<usize>)| {
+    let unpack_one = move |lua: &Lua, (text, from): (StringArgument, Option<usize>)| {
         unpack(lua, &shared_budget, &text, 1, from.unwrap_or(0))
     };
     cmsgpack.set("unpack_one", lua.create_function(unpack_one)?)?;
     let shared_budget = Rc::clone(budget);
-    let unpack_limit = move |lua: &Lua, (text, count, from): (Text, usize, Option<usize>)| {
-        unpack(lua, &shared_budget, &text, count, from.unwrap_or(0))
-    };
+    let unpack_limit =
+        move |lua: &Lua, (text, count, from): (StringArgument, usize, Option<usize>)| {
+            unpack(lua, &shared_budget, &text, count, from.unwrap_or(0))
+        };
     cmsgpack.set("unpack_limit", lua.create_function(unpack_limit)?)?;
     Ok(cmsgpack)
 }
@@ -70,7 +71,8 @@ fn unpack(
     let (mut source, mut values) =
         (rmp_serde::Deserializer::new(Cursor::new(rest)), MultiValue::new());
     // MessagePack strings have no escapes, so their bytes are used as they are.
-    let decoder = Decoder::new(lua, budget, Value::Nil, |text| text.as_bytes().into(), INVALID);
+    let decoder =
+        Decoder::new(lua, budget, Value::Nil, |text| text.as_bytes().into(), INVALID_TEXT_ERROR);
     while values.len() < count && source.position() < rest.len() as u64 {
         if values.len() == RESULTS_MAX {
             return Err(library_error(
@@ -83,9 +85,9 @@ fn unpack(
             budget.build_values(lua, rest.len(), rest.len(), || decoder.decode(&mut source))?,
         );
     }
-    let read = source.position() as usize;
-    budget.charge_bytes(read)?;
-    Ok((if read == rest.len() { -1.0 } else { (from + read) as f64 }, values))
+    let bytes_read = source.position() as usize;
+    budget.charge_bytes(bytes_read)?;
+    Ok((if bytes_read == rest.len() { -1.0 } else { (from + bytes_read) as f64 }, values))
 }
 
 /// Appends a value to `bytes`. A number takes the shortest form that keeps its value, and a function becomes nil.
@@ -97,7 +99,7 @@ fn pack(
     bytes: &mut Vec<u8>,
 ) -> mlua::Result<()> {
     budget.charge(VALUE_WORK)?;
-    match (value, number(value)) {
+    match (value, as_number(value)) {
         (Value::Integer(number), _) => {
             encode::write_sint(bytes, *number).map(|_| ()).map_err(Error::external)?
         }

@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 200;
 
 /// Why matching stopped.
 #[derive(Debug, PartialEq)]
-pub(super) enum Stop {
+pub(super) enum MatchError {
     Malformed(&'static str),
     OutOfSteps,
 }
@@ -42,7 +42,7 @@ pub(super) struct Matcher<'a> {
 }
 
 /// The end offset of a match, or `None` if the text does not match.
-type Matched = Result<Option<usize>, Stop>;
+type MatchResult = Result<Option<usize>, MatchError>;
 
 /// Whether `byte` is in the class `%letter`. An upper-case letter negates its class, and any other character stands for
 /// itself.
@@ -87,9 +87,9 @@ fn accepts(item: &[u8], byte: u8) -> bool {
 }
 
 /// Splits off the first item of a pattern that is not empty.
-fn first_item(pattern: &[u8]) -> Result<(&[u8], &[u8]), Stop> {
+fn first_item(pattern: &[u8]) -> Result<(&[u8], &[u8]), MatchError> {
     let length = match pattern {
-        [b'%'] => return Err(Stop::Malformed("malformed pattern (ends with '%')")),
+        [b'%'] => return Err(MatchError::Malformed("malformed pattern (ends with '%')")),
         [b'%', ..] => 2,
         [b'[', ..] => {
             // The first member of a set may be `]`.
@@ -99,7 +99,7 @@ fn first_item(pattern: &[u8]) -> Result<(&[u8], &[u8]), Stop> {
                 match pattern.get(offset) {
                     Some(b']') => break offset + 1,
                     Some(_) => {}
-                    None => return Err(Stop::Malformed("malformed pattern (missing ']')")),
+                    None => return Err(MatchError::Malformed("malformed pattern (missing ']')")),
                 }
             }
         }
@@ -114,26 +114,27 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns the end of the match that begins exactly at `start`, if there is one.
-    pub(super) fn match_at(&mut self, start: usize) -> Matched {
+    pub(super) fn match_at(&mut self, start: usize) -> MatchResult {
         self.captures.clear();
         self.match_rest(start, self.pattern, 0)
     }
 
-    fn spend(&mut self, steps: usize) -> Result<(), Stop> {
-        self.steps_left = self.steps_left.checked_sub(steps as u64).ok_or(Stop::OutOfSteps)?;
+    fn spend(&mut self, steps: usize) -> Result<(), MatchError> {
+        self.steps_left =
+            self.steps_left.checked_sub(steps as u64).ok_or(MatchError::OutOfSteps)?;
         Ok(())
     }
 
-    fn accepts_at(&mut self, item: &[u8], offset: usize) -> Result<bool, Stop> {
+    fn accepts_at(&mut self, item: &[u8], offset: usize) -> Result<bool, MatchError> {
         self.spend(item.len())?;
         Ok(self.text.get(offset).is_some_and(|byte| accepts(item, *byte)))
     }
 
     /// Matches `pattern`, the unmatched rest of the whole pattern, against the text from `offset` on. `depth` counts
     /// the backtracking points on the stack.
-    fn match_rest(&mut self, mut offset: usize, mut pattern: &[u8], depth: usize) -> Matched {
+    fn match_rest(&mut self, mut offset: usize, mut pattern: &[u8], depth: usize) -> MatchResult {
         if depth > DEPTH_MAX {
-            return Err(Stop::Malformed("pattern too complex"));
+            return Err(MatchError::Malformed("pattern too complex"));
         }
         loop {
             self.spend(1)?;
@@ -150,7 +151,7 @@ impl<'a> Matcher<'a> {
                 [b'%', b'b', open, close, rest @ ..] => {
                     (self.match_balanced(offset, *open, *close)?, rest)
                 }
-                [b'%', b'b', ..] => return Err(Stop::Malformed("unbalanced pattern")),
+                [b'%', b'b', ..] => return Err(MatchError::Malformed("unbalanced pattern")),
                 [b'%', b'f', set @ ..] if set.first() == Some(&b'[') => {
                     let (set, rest) = first_item(set)?;
                     self.spend(set.len())?;
@@ -166,7 +167,7 @@ impl<'a> Matcher<'a> {
                     (is_frontier.then_some(offset), rest)
                 }
                 [b'%', b'f', ..] => {
-                    return Err(Stop::Malformed("missing '[' after '%f' in pattern"));
+                    return Err(MatchError::Malformed("missing '[' after '%f' in pattern"));
                 }
                 [b'%', digit @ b'0'..=b'9', rest @ ..] => {
                     (self.match_back_reference(offset, *digit)?, rest)
@@ -198,7 +199,7 @@ impl<'a> Matcher<'a> {
         counts: std::ops::RangeInclusive<usize>,
         rest: &[u8],
         depth: usize,
-    ) -> Matched {
+    ) -> MatchResult {
         let mut max = 0;
         while max < *counts.end() && self.accepts_at(item, offset + max)? {
             max += 1;
@@ -210,7 +211,13 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches as few repetitions of `item` as let the rest match.
-    fn match_lazy(&mut self, mut offset: usize, item: &[u8], rest: &[u8], depth: usize) -> Matched {
+    fn match_lazy(
+        &mut self,
+        mut offset: usize,
+        item: &[u8],
+        rest: &[u8],
+        depth: usize,
+    ) -> MatchResult {
         loop {
             let end = self.match_rest(offset, rest, depth + 1)?;
             if end.is_some() || !self.accepts_at(item, offset)? {
@@ -227,9 +234,9 @@ impl<'a> Matcher<'a> {
         offset: usize,
         rest: &[u8],
         depth: usize,
-    ) -> Matched {
+    ) -> MatchResult {
         if self.captures.len() == CAPTURES_MAX {
-            return Err(Stop::Malformed("too many captures"));
+            return Err(MatchError::Malformed("too many captures"));
         }
         self.captures.push(capture);
         let end = self.match_rest(offset, rest, depth + 1)?;
@@ -238,7 +245,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Ends the innermost open capture at `offset` and matches the rest. Reopens the capture if that fails.
-    fn close_capture(&mut self, offset: usize, rest: &[u8], depth: usize) -> Matched {
+    fn close_capture(&mut self, offset: usize, rest: &[u8], depth: usize) -> MatchResult {
         let as_open = |(index, capture): (usize, &Capture)| {
             if let Capture::Open(start) = capture { Some((index, *start)) } else { None }
         };
@@ -248,7 +255,7 @@ impl<'a> Matcher<'a> {
             .enumerate()
             .rev()
             .find_map(as_open)
-            .ok_or(Stop::Malformed("invalid pattern capture"))?;
+            .ok_or(MatchError::Malformed("invalid pattern capture"))?;
         self.captures[index] = Capture::Text(start..offset);
         let end = self.match_rest(offset, rest, depth + 1)?;
         if end.is_none() {
@@ -258,7 +265,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches `%b`: text between balanced `open` and `close` bytes.
-    fn match_balanced(&mut self, start: usize, open: u8, close: u8) -> Matched {
+    fn match_balanced(&mut self, start: usize, open: u8, close: u8) -> MatchResult {
         if self.text.get(start) != Some(&open) {
             return Ok(None);
         }
@@ -278,7 +285,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a back-reference, `%1` to `%9`.
-    fn match_back_reference(&mut self, offset: usize, digit: u8) -> Matched {
+    fn match_back_reference(&mut self, offset: usize, digit: u8) -> MatchResult {
         match usize::from(digit)
             .checked_sub(b'1'.into())
             .and_then(|index| self.captures.get(index))
@@ -291,7 +298,7 @@ impl<'a> Matcher<'a> {
                     .then_some(offset + range.len()))
             }
             Some(Capture::Position(_)) => Ok(None),
-            _ => Err(Stop::Malformed("invalid capture index")),
+            _ => Err(MatchError::Malformed("invalid capture index")),
         }
     }
 }

@@ -33,15 +33,15 @@ type Edit = fn(&mut [u8]);
 struct Portable;
 
 /// A string argument, which may be given as a number. In a portable interpreter, a NaN becomes `nan` without a sign.
-pub(super) struct Text(LuaString);
+pub(super) struct StringArgument(LuaString);
 
-impl FromLua for Text {
+impl FromLua for StringArgument {
     fn from_lua(value: Value, lua: &Lua) -> mlua::Result<Self> {
         LuaString::from_lua(nan_to_string(lua, value)?, lua).map(Self)
     }
 }
 
-impl Deref for Text {
+impl Deref for StringArgument {
     type Target = LuaString;
 
     fn deref(&self) -> &LuaString {
@@ -69,7 +69,7 @@ pub(super) fn long(number: f64) -> i64 {
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     lua.set_app_data(Portable);
     register_math(lua, &lua.globals().get("math")?)?;
-    let in_base = |lua: &Lua, (text, base): (Text, f64)| match long(base) {
+    let in_base = |lua: &Lua, (text, base): (StringArgument, f64)| match long(base) {
         base @ 2..=36 => {
             Ok(parse_unsigned(&text.as_bytes(), base as u32).map(|number| number as f64))
         }
@@ -83,7 +83,7 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         ("reverse", <[u8]>::reverse),
     ];
     for (name, edit) in edits {
-        register_string_builder(lua, &string, name, budget, move |_, _, text: Text| {
+        register_string_builder(lua, &string, name, budget, move |_, _, text: StringArgument| {
             let mut bytes = text.as_bytes().to_vec();
             edit(&mut bytes);
             Ok(bytes)
@@ -94,7 +94,7 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         &string,
         "rep",
         budget,
-        |_, budget, (text, times): (Text, f64)| {
+        |_, budget, (text, times): (StringArgument, f64)| {
             let length = text.as_bytes().len().saturating_mul(times as usize);
             if length > MEMORY_BYTES_MAX {
                 return Err(budget.abort(Abort::Memory));
@@ -116,7 +116,7 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         &string,
         "format",
         budget,
-        |lua, budget, (template, values): (Text, MultiValue)| {
+        |lua, budget, (template, values): (StringArgument, MultiValue)| {
             format::format(lua, budget, &template.as_bytes(), values)
         },
     )?;
@@ -172,7 +172,8 @@ fn register_math(lua: &Lua, math: &Table) -> mlua::Result<()> {
         )?;
     }
     math.set("frexp", lua.create_function(|_, number: f64| Ok(libm::frexp(number)))?)?;
-    let split = |_: &Lua, number: f64| Ok(libm::modf(number)).map(|(part, whole)| (whole, part));
+    let split =
+        |_: &Lua, number: f64| Ok(libm::modf(number)).map(|(fraction, whole)| (whole, fraction));
     math.set("modf", lua.create_function(split)?)
 }
 
@@ -200,12 +201,13 @@ fn pow(base: f64, exponent: f64) -> f64 {
         (base, 0.0)
     };
     // Square and multiply, from the exponent's highest bit down.
-    let count = exponent.abs() as u32;
-    let step = |power, bit: u32| match count >> bit & 1 {
+    let exponent_bits = exponent.abs() as u32;
+    let apply_bit = |power, bit: u32| match exponent_bits >> bit & 1 {
         0 => multiply(power, power),
         _ => multiply(multiply(power, power), factor),
     };
-    let (high, _) = (0..u32::BITS - count.leading_zeros()).rev().fold((1.0, 0.0), step);
+    let (high, _) =
+        (0..u32::BITS - exponent_bits.leading_zeros()).rev().fold((1.0, 0.0), apply_bit);
     high
 }
 
@@ -230,10 +232,10 @@ fn parse_unsigned(text: &[u8], base: u32) -> Option<u64> {
 fn concat(
     lua: &Lua,
     budget: &Budget,
-    (list, separator, first, last): (Value, Option<Text>, Option<f64>, Option<f64>),
+    (list, separator, first, last): (Value, Option<StringArgument>, Option<f64>, Option<f64>),
 ) -> mlua::Result<Vec<u8>> {
     let Value::Table(list) = list else {
-        let kind = convert::kind(&list);
+        let kind = convert::type_name(&list);
         return Err(library_error(
             lua,
             format!("bad argument #1 to 'concat' (table expected, got {kind})"),
@@ -248,8 +250,8 @@ fn concat(
             bytes.extend_from_slice(&separator.as_bytes());
         }
         let element: Value = list.raw_get(index)?;
-        if !convert::append(&element, convert::LUA_DIGITS, &mut bytes) {
-            let kind = convert::kind(&element);
+        if !convert::append_as_text(&element, convert::LUA_DIGITS, &mut bytes) {
+            let kind = convert::type_name(&element);
             return Err(library_error(
                 lua,
                 format!("invalid value ({kind}) at index {index} in table for 'concat'"),

@@ -30,7 +30,8 @@ use mlua::{
 };
 
 use super::budget::{
-    self, Abort, Budget, CodedError, MEMORY_BYTES_MAX, REUSED_BYTES_MAX, TRIAL_BYTES_MAX, WORK_MAX,
+    self, Abort, Budget, CodedError, MEMORY_BYTES_MAX, REUSED_HEAP_BYTES_MAX, TRIAL_BYTES_MAX,
+    WORK_MAX,
 };
 use super::host::{self, Host, Random};
 use super::inheritance::Inheritance;
@@ -71,7 +72,7 @@ struct Runtime {
     /// The sandbox's function that runs a compiled script with its `KEYS` and `ARGV`.
     launch: Function,
     /// The sandbox's function that clears the state which `meter.lua` keeps for a run. `None` without the meter.
-    reset: Option<Function>,
+    reset_meter: Option<Function>,
     /// Compiled scripts by SHA-1. They are kept in Lua's registry, and not as `Function`s. mlua has only a few thousand
     /// references for such values, and the arguments of the commands that a script calls need them too.
     compiled: BTreeMap<String, (RegistryKey, Cost)>,
@@ -89,7 +90,7 @@ enum ScriptResult {
 
 /// Runs a script, and returns its answer. `cx` must be staging its writes, so that they can be rolled back.
 pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer {
-    if cx.work >= TRANSACTION_WORK_MAX {
+    if cx.script_work >= TRANSACTION_WORK_MAX {
         // `Misread` is an error reply with any text.
         return Answer::Misread(
             b"ERR the scripts of this transaction have used up its 100 million steps".to_vec(),
@@ -122,7 +123,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
         let mut fresh = Runtime::new(pass, samples_tables).ok()?;
         let is_trial = false;
         let script_result = fresh.run(cx, invocation, is_trial, earlier_work);
-        earlier_work = fresh.budget.work();
+        earlier_work = fresh.budget.reproducible_work();
         Some(script_result)
     };
     if script_result.is_none() {
@@ -138,11 +139,11 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
             cx.roll_back(&savepoint);
             answer
         }
-        ScriptResult::Aborted(why) => {
+        ScriptResult::Aborted(reason) => {
             cx.roll_back(&savepoint);
             // Count the whole limit as used, so that the transaction starts no further script.
-            cx.work += WORK_MAX;
-            Answer::Misread(why.to_string().into_bytes())
+            cx.script_work += WORK_MAX;
+            Answer::Misread(reason.to_string().into_bytes())
         }
     };
     cx.release_savepoint();
@@ -150,8 +151,8 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
 }
 
 /// Runs a script in a fresh interpreter. Returns its answer, and the bytes and work that the limits would count.
-/// `script::fingerprint` hashes these, so that members can compare how their builds run Lua.
-pub(super) fn measure(
+/// `script::self_test_hash` hashes these, so that members can compare how their builds run Lua.
+pub(super) fn run_self_test(
     cx: &mut Execution<'_>,
     invocation: &Invocation<'_>,
 ) -> Option<(Answer, usize, u64)> {
@@ -161,7 +162,7 @@ pub(super) fn measure(
     let ScriptResult::Answered(answer) = runtime.run(cx, invocation, is_trial, earlier_work) else {
         return None;
     };
-    Some((answer, runtime.lua.used_memory(), runtime.budget.work()))
+    Some((answer, runtime.lua.used_memory(), runtime.budget.reproducible_work()))
 }
 
 /// Compiles a source without running it.
@@ -213,14 +214,14 @@ fn rust_error_text(error: &Error, budget: &Budget) -> (Vec<u8>, bool) {
 
 /// Returns a text for an mlua error that stays the same across mlua versions.
 fn stable_error_text(error: &Error) -> String {
-    const KINDS: [&str; 5] = ["nil", "boolean", "string", "table", "function"];
+    const TYPE_NAMES: [&str; 5] = ["nil", "boolean", "string", "table", "function"];
     match error {
         Error::BadArgument { pos, cause, .. } => {
             let Error::FromLuaConversionError { from, to, .. } = root_cause(cause) else {
                 return format!("bad argument #{pos}");
             };
             let expected = if to.eq_ignore_ascii_case("string") { "string" } else { "number" };
-            match KINDS.iter().find(|kind| *kind == from) {
+            match TYPE_NAMES.iter().find(|kind| *kind == from) {
                 // A number was given where one was expected, so the conversion failed on its range.
                 None if matches!(*from, "integer" | "number") => {
                     format!("bad argument #{pos} (out of range)")
@@ -283,9 +284,9 @@ impl Runtime {
             let shared_budget = Rc::clone(&budget);
             let set_sampling = move |_: &Lua, is_on| Ok(shared_budget.is_sampling.replace(is_on));
             native.set("set_sampling", lua.create_function(set_sampling)?)?;
-            let sampled = lua.create_table()?;
-            native.set("sampled", &sampled)?;
-            budget.inheritance.replace(Some(Inheritance::new(sampled)));
+            let sampled_tables = lua.create_table()?;
+            native.set("sampled", &sampled_tables)?;
+            budget.metatable_chains.replace(Some(Inheritance::new(sampled_tables)));
             sandbox += include_str!("tables.lua");
         }
         if budget.is_exact() {
@@ -294,10 +295,13 @@ impl Runtime {
         }
         sandbox += include_str!("launch.lua");
         let launch = lua.load(sandbox).set_name("=sandbox").call(&native)?;
-        let mut reset = None;
+        let mut reset_meter = None;
         if budget.is_metered() {
-            lua.set_named_registry_value(strings::REPLACE, native.get::<Function>("replace")?)?;
-            reset = native.get("reset")?;
+            lua.set_named_registry_value(
+                strings::REPLACE_FUNCTION,
+                native.get::<Function>("replace")?,
+            )?;
+            reset_meter = native.get("reset")?;
         }
         let heap_bytes_after_gc = lua.used_memory();
         Ok(Self {
@@ -307,7 +311,7 @@ impl Runtime {
             error_line,
             redis,
             launch,
-            reset,
+            reset_meter,
             compiled: BTreeMap::new(),
             heap_bytes_after_gc,
         })
@@ -359,7 +363,7 @@ impl Runtime {
                         .map(Value::String)
                 }
                 Value::String(text) => shared_budget
-                    .meter(|meter| meter.record_string(&text.as_bytes()))
+                    .charge_metered(|meter| meter.record_string(&text.as_bytes()))
                     .map(|()| Value::String(text)),
                 // As in Redis, `pcall` unwraps an error reply.
                 Value::Table(table) => {
@@ -381,11 +385,11 @@ impl Runtime {
 
     /// Returns the compiled script, from the cache if possible. The work of compiling is charged even for a cached
     /// script, because replicas have different caches and must count the same work.
-    fn load_function(&mut self, invocation: &Invocation<'_>) -> mlua::Result<Function> {
+    fn load_script(&mut self, invocation: &Invocation<'_>) -> mlua::Result<Function> {
         let charge = |cost: Cost| {
-            self.budget.meter(|meter| {
+            self.budget.charge_metered(|meter| {
                 meter.raise_hidden_work_max(cost.hidden_work_max);
-                cost.compiling
+                cost.compile_work
             })
         };
         if let Some((key, cost)) = self.compiled.get(invocation.sha) {
@@ -415,9 +419,9 @@ impl Runtime {
                 return Ok(list);
             }
         }
-        values
-            .iter()
-            .try_for_each(|argument| budget.meter(|meter| meter.record_string(argument)))?;
+        values.iter().try_for_each(|argument| {
+            budget.charge_metered(|meter| meter.record_string(argument))
+        })?;
         let strings = values.iter().map(|argument| mlua::LuaString::wrap(argument.0));
         let bytes = values.iter().map(|argument| 1 + argument.len()).sum();
         budget::build_within_limit(lua, bytes, || lua.create_sequence_from(strings))
@@ -448,8 +452,8 @@ impl Runtime {
         // Zero lifts the limit.
         let _ = self.lua.set_memory_limit(0);
         let error = match result {
-            Ok(Ok(answer)) if self.budget.aborted().is_none() => {
-                cx.work += self.budget.work();
+            Ok(Ok(answer)) if self.budget.abort_reason().is_none() => {
+                cx.script_work += self.budget.reproducible_work();
                 return ScriptResult::Answered(answer);
             }
             // The script returned although it was aborted. The check below reports that, so the value does not matter.
@@ -460,10 +464,10 @@ impl Runtime {
         if is_out_of_memory(&error) {
             self.budget.abort(Abort::Memory);
         }
-        if let Some(why) = self.budget.aborted() {
-            return ScriptResult::Aborted(why);
+        if let Some(reason) = self.budget.abort_reason() {
+            return ScriptResult::Aborted(reason);
         }
-        cx.work += self.budget.work();
+        cx.script_work += self.budget.reproducible_work();
         let text = self.error_reply_text(&error, invocation.sha);
         if text.starts_with(b"NEEDSSTRONG") {
             ScriptResult::NeedsStrong(Answer::Misread(text))
@@ -480,23 +484,23 @@ impl Runtime {
         is_trial: bool,
         longest_argument: usize,
     ) -> mlua::Result<Result<Answer, Value>> {
-        // A trial may allocate `TRIAL_BYTES_MAX` while it runs, and the heap must stay within `REUSED_BYTES_MAX`. So
+        // A trial may allocate `TRIAL_BYTES_MAX` while it runs, and the heap must stay within `REUSED_HEAP_BYTES_MAX`. So
         // compiling may use only the difference.
         self.lua.set_memory_limit(if is_trial {
-            REUSED_BYTES_MAX - TRIAL_BYTES_MAX
+            REUSED_HEAP_BYTES_MAX - TRIAL_BYTES_MAX
         } else {
             MEMORY_BYTES_MAX
         })?;
-        let (function, lua) = (self.load_function(invocation)?, &self.lua);
+        let (function, lua) = (self.load_script(invocation)?, &self.lua);
         if is_trial {
-            lua.set_memory_limit(REUSED_BYTES_MAX.min(lua.used_memory() + TRIAL_BYTES_MAX))?;
+            lua.set_memory_limit(REUSED_HEAP_BYTES_MAX.min(lua.used_memory() + TRIAL_BYTES_MAX))?;
         }
         let (keys, arguments) = (
             self.build_argument_table(&invocation.keys)?,
             self.build_argument_table(&invocation.arguments)?,
         );
-        if let Some(reset) = &self.reset {
-            budget::build_within_limit(lua, 0, || reset.call::<()>(()))?;
+        if let Some(reset_meter) = &self.reset_meter {
+            budget::build_within_limit(lua, 0, || reset_meter.call::<()>(()))?;
         }
         self.random.seed(cx.random_below(1 << 31) as u64);
         self.budget.record_baseline(lua.used_memory(), longest_argument);
@@ -546,7 +550,7 @@ impl Runtime {
     fn recycle(mut self) -> Option<Self> {
         // An aborted run may have left the interpreter's stacks enlarged. A later script would then overflow them at a
         // different point than on other replicas, so drop the interpreter.
-        if self.budget.aborted().is_some() {
+        if self.budget.abort_reason().is_some() {
             return None;
         }
         if self.lua.used_memory()
@@ -558,6 +562,6 @@ impl Runtime {
         }
         // What survives a garbage collection includes the cache of compiled scripts. Start over once that leaves too
         // little room for trials.
-        (self.heap_bytes_after_gc < REUSED_BYTES_MAX / 2).then_some(self)
+        (self.heap_bytes_after_gc < REUSED_HEAP_BYTES_MAX / 2).then_some(self)
     }
 }

@@ -10,7 +10,7 @@ use memchr::memmem;
 use crate::protocol::command::parse::CommandError;
 
 /// The global that checks a key. `prelude.lua` defines it.
-pub(super) const GUARD: &[u8] = b"__quorumor_key";
+pub(super) const KEY_GUARD: &[u8] = b"__quorumor_key";
 
 /// The flags that Redis accepts in a script's first line. Only the first two have an effect here.
 const FLAGS: [&str; 5] =
@@ -45,7 +45,7 @@ pub(super) fn split_shebang(body: &[u8]) -> Result<(Vec<&str>, &[u8]), CommandEr
 
 /// Strips comments and indentation, and inserts the key guards. `source` must compile.
 pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, CommandError> {
-    if memmem::find(source, GUARD).is_some() {
+    if memmem::find(source, KEY_GUARD).is_some() {
         return Err(CommandError::Text(
             "ERR the name __quorumor_key is reserved; rename it in the script",
         ));
@@ -85,14 +85,14 @@ pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, CommandError> {
         code.extend_from_slice(token);
     }
     guard_edges.sort_unstable();
-    let (mut prepared, mut copied) = (Vec::with_capacity(code.len()), 0);
+    let (mut prepared, mut copied_up_to) = (Vec::with_capacity(code.len()), 0);
     for (offset, opens) in guard_edges {
-        prepared.extend_from_slice(&code[copied..offset]);
-        prepared.extend_from_slice(if opens { GUARD } else { b"" });
+        prepared.extend_from_slice(&code[copied_up_to..offset]);
+        prepared.extend_from_slice(if opens { KEY_GUARD } else { b"" });
         prepared.push(if opens { b'(' } else { b')' });
-        copied = offset;
+        copied_up_to = offset;
     }
-    prepared.extend_from_slice(&code[copied..]);
+    prepared.extend_from_slice(&code[copied_up_to..]);
     Ok(prepared)
 }
 
@@ -121,7 +121,10 @@ pub(super) fn next_token(rest: &[u8]) -> (&[u8], bool) {
 fn long_bracket_length(text: &[u8]) -> Option<usize> {
     let level = text.strip_prefix(b"[")?.iter().take_while(|byte| **byte == b'=').count();
     let inside = text[1 + level..].strip_prefix(b"[")?;
-    let end = [&b"]"[..], &text[1..=level], b"]"].concat();
+    let closing_bracket = [&b"]"[..], &text[1..=level], b"]"].concat();
     // The opening bracket is as long as the closing one.
-    Some(memmem::find(inside, &end).map_or(text.len(), |offset| offset + 2 * end.len()))
+    Some(
+        memmem::find(inside, &closing_bracket)
+            .map_or(text.len(), |offset| offset + 2 * closing_bracket.len()),
+    )
 }

@@ -10,8 +10,8 @@ use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Val
 
 use super::budget::{Abort, Budget, CodedError, MEMORY_BYTES_MAX, library_error};
 use super::convert;
-use super::pattern::{Capture, Matcher, Stop};
-use super::portable::{Text, nan_to_string};
+use super::pattern::{Capture, MatchError, Matcher};
+use super::portable::{StringArgument, nan_to_string};
 
 /// How deeply `gsub` callbacks may nest: each level takes much of the thread's stack.
 const NESTING_MAX: usize = 8;
@@ -22,8 +22,8 @@ const CALL_WORK: u64 = 20;
 /// The work charged for getting a `gsub` replacement from a table or function.
 const CALLBACK_WORK: u64 = 40;
 
-/// The registry name of the function in `meter.lua` that gets a `gsub` replacement.
-pub(super) const REPLACE: &str = "replace";
+/// The registry name of the function in `charge_metered.lua` that gets a `gsub` replacement.
+pub(super) const REPLACE_FUNCTION: &str = "replace";
 
 /// A text that a script searches, with the interpreter and budget for doing so.
 struct Search<'a> {
@@ -40,7 +40,7 @@ struct PatternMatch {
 
 /// The arguments of `find` and `match`: text, pattern, start position and the `plain` flag. `Text` is a string argument
 /// that may be given as a number.
-type Arguments = (Text, Text, Option<f64>, Value);
+type Arguments = (StringArgument, StringArgument, Option<f64>, Value);
 
 /// Adds `find`, `match`, `gsub` and `seek` to `native`, the table of Rust functions for the sandbox. `prelude.lua`
 /// builds `gmatch` from `seek`, which returns the offset for the next search and then the captures.
@@ -55,7 +55,7 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         native.set(name, lua.create_function(search)?)?;
     }
     let shared_budget = Rc::clone(budget);
-    let seek = move |lua: &Lua, (text, pattern, from): (Text, Text, usize)| {
+    let seek = move |lua: &Lua, (text, pattern, from): (StringArgument, StringArgument, usize)| {
         let search = Search { lua, budget: &shared_budget, text: &text.as_bytes() };
         // In `gmatch`, a leading `^` is not an anchor.
         let is_anchored = false;
@@ -66,22 +66,26 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     };
     native.set("seek", lua.create_function(seek)?)?;
     let (shared_budget, nesting) = (Rc::clone(budget), Cell::new(0));
-    let gsub =
-        move |lua: &Lua,
-              (text, pattern, replacement, count_max): (Text, Text, Value, Option<f64>)| {
-            if nesting.get() == NESTING_MAX {
-                return Err(library_error(lua, "C stack overflow"));
-            }
-            nesting.set(nesting.get() + 1);
-            let search = Search { lua, budget: &shared_budget, text: &text.as_bytes() };
-            let result = search.substitute(
-                &pattern.as_bytes(),
-                &replacement,
-                count_max.map_or(usize::MAX, |count_max| count_max as usize),
-            );
-            nesting.set(nesting.get() - 1);
-            result
-        };
+    let gsub = move |lua: &Lua,
+                     (text, pattern, replacement, count_max): (
+        StringArgument,
+        StringArgument,
+        Value,
+        Option<f64>,
+    )| {
+        if nesting.get() == NESTING_MAX {
+            return Err(library_error(lua, "C stack overflow"));
+        }
+        nesting.set(nesting.get() + 1);
+        let search = Search { lua, budget: &shared_budget, text: &text.as_bytes() };
+        let result = search.substitute(
+            &pattern.as_bytes(),
+            &replacement,
+            count_max.map_or(usize::MAX, |count_max| count_max as usize),
+        );
+        nesting.set(nesting.get() - 1);
+        result
+    };
     native.set("gsub", lua.create_function(gsub)?)
 }
 
@@ -116,8 +120,8 @@ impl Search<'_> {
         self.budget.charge(CALL_WORK + steps - matcher.steps_left)?;
         match found.transpose() {
             Ok(range) => Ok(range.map(|range| PatternMatch { range, captures: matcher.captures })),
-            Err(Stop::Malformed(why)) => Err(library_error(self.lua, why)),
-            Err(Stop::OutOfSteps) => Err(self.budget.abort(Abort::Work)),
+            Err(MatchError::Malformed(reason)) => Err(library_error(self.lua, reason)),
+            Err(MatchError::OutOfSteps) => Err(self.budget.abort(Abort::Work)),
         }
     }
 
@@ -193,20 +197,22 @@ impl Search<'_> {
                 "bad argument #3 to 'gsub' (string/function/table expected)",
             ));
         }
-        let (mut result, mut copied, mut from, mut count) = (Vec::new(), 0, 0, 0);
+        let (mut result, mut copied_up_to, mut from, mut count) = (Vec::new(), 0, 0, 0);
         while count < count_max.min(if is_anchored { 1 } else { usize::MAX })
             && let Some(found) = self.first_match(pattern, from, is_anchored)?
         {
-            result.extend_from_slice(&self.text[copied..found.range.start]);
+            result.extend_from_slice(&self.text[copied_up_to..found.range.start]);
             match &template {
-                Some(template) => self.expand(&template.as_bytes(), &found, &mut result)?,
-                None => self.replace(replacement, &found, &mut result)?,
+                Some(template) => {
+                    self.append_template(&template.as_bytes(), &found, &mut result)?
+                }
+                None => self.append_replacement(replacement, &found, &mut result)?,
             }
-            copied = found.range.end;
+            copied_up_to = found.range.end;
             from = found.next_start();
             count += 1;
         }
-        result.extend_from_slice(&self.text[copied..]);
+        result.extend_from_slice(&self.text[copied_up_to..]);
         self.budget.charge_bytes(result.len())?;
         Ok((self.budget.create_string(self.lua, &result)?, count))
     }
@@ -221,7 +227,7 @@ impl Search<'_> {
     }
 
     /// Appends a replacement string, with `%0` to `%9` filled in.
-    fn expand(
+    fn append_template(
         &self,
         template: &[u8],
         found: &PatternMatch,
@@ -262,10 +268,10 @@ impl Search<'_> {
     /// through mlua would add a traceback and a table's address to the error, which differ between replicas.
     fn call_protected(&self, replacement: &Value, captures: MultiValue) -> mlua::Result<Value> {
         // Besides the call, charge for looking up the first capture, which is the key if `replacement` is a table.
-        self.budget.meter(|meter| {
+        self.budget.charge_metered(|meter| {
             CALLBACK_WORK + captures.front().map_or(0, |key| meter.lookup_work(key))
         })?;
-        let replace: Function = self.lua.named_registry_value(REPLACE)?;
+        let replace: Function = self.lua.named_registry_value(REPLACE_FUNCTION)?;
         match replace.call((replacement, captures))? {
             (true, value) => Ok(value),
             (_, Value::Error(error)) => Err(*error),
@@ -284,7 +290,7 @@ impl Search<'_> {
     }
 
     /// Appends the replacement that a table or function returns for a match.
-    fn replace(
+    fn append_replacement(
         &self,
         replacement: &Value,
         found: &PatternMatch,
@@ -292,7 +298,7 @@ impl Search<'_> {
     ) -> mlua::Result<()> {
         let mut values = self.captures_or_whole(found)?;
         let value: Value = match replacement {
-            // From wire level 22, scripts run with the meter (see `meter`). Level 21 must keep the direct calls below.
+            // From wire level 22, scripts run with the meter (see `charge_metered`). Level 21 must keep the direct calls below.
             _ if self.budget.is_metered() => self.call_protected(replacement, values)?,
             Value::Function(function) => function.call(values)?,
             Value::Table(table) => table.get(values.pop_front())?,
@@ -301,7 +307,7 @@ impl Search<'_> {
         if matches!(value, Value::Nil | Value::Boolean(false)) {
             return self.append(&self.text[found.range.clone()], result);
         }
-        let invalid = format!("invalid replacement value (a {})", convert::kind(&value));
+        let invalid = format!("invalid replacement value (a {})", convert::type_name(&value));
         let text = self.lua.coerce_string(nan_to_string(self.lua, value)?)?;
         let text = text.ok_or_else(|| library_error(self.lua, invalid))?;
         self.append(&text.as_bytes(), result)

@@ -78,7 +78,7 @@ fn ttls_keep_running_after_clocks_return() {
         assert!(exists(&mut cluster, 0, "long"), "seed {seed}");
         assert!(cluster.is_consistent(), "seed {seed}");
         assert!(
-            (0..nodes).all(|node| cluster.shard(node).store().dots_at(b"lease").is_empty()),
+            (0..nodes).all(|node| cluster.shard(node).store().dots_of_key(b"lease").is_empty()),
             "seed {seed}"
         );
     }

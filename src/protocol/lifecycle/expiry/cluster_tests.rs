@@ -74,7 +74,7 @@ impl Cluster {
 
     /// Sets the backlog size of the running nodes to zero, so that they keep nothing for retired members.
     pub(super) fn keep_no_backlog(&mut self) {
-        self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
+        self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_limit(Some(0)));
     }
 
     /// Starts `nodes` linked nodes that have `injected_bug`, and lets them meet. `configure` changes each node's
@@ -341,7 +341,7 @@ impl Cluster {
     /// Counts a node's cells, excluding those of reserved keys.
     pub(super) fn cells(&self, node: usize) -> usize {
         let store = self.shard(node).store();
-        store.all().filter(|(_, _, cell)| !cell.key.is_reserved()).count()
+        store.all_cells().filter(|(_, _, cell)| !cell.key.is_reserved()).count()
     }
 
     /// Whether all running nodes hold the same data, and no node has ever reported damage.

@@ -84,7 +84,7 @@ fn a_minority_retires_nobody_and_advises_the_retire_command() {
     (1..3).for_each(|node| cluster.stop(node));
     fill(&mut cluster, Garbage::Deleted);
     cluster.advance(PURGE_TIME);
-    assert_eq!(cluster.shard(0).roster().actives().count(), 3);
+    assert_eq!(cluster.shard(0).roster().active_members().count(), 3);
     let shard = cluster.shard(0);
     assert!(shard.store().tombstones() > 0 || shard.expiry().has_expired_keys(shard.state()));
     let advice = shard.roster().absence_advice(shard.state(), shard.gossip()).unwrap();
@@ -104,7 +104,7 @@ fn live_data_below_the_limit_retires_nobody() {
     }
     delete(&mut cluster, "key1");
     cluster.advance(PURGE_TIME);
-    assert!(cluster.shard(0).roster().active(id(2)).is_some());
+    assert!(cluster.shard(0).roster().active_origin(id(2)).is_some());
 }
 
 /// Only node 0 has a memory limit. Purging an expired key needs the agreement of all members, and node 0 asks them to

@@ -26,16 +26,16 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::claim::{ExpiryClaim, Purgeable};
+use crate::protocol::store::claim::{ExpiryWatermarks, Purgeable};
 use crate::protocol::store::deadlines::bucket_floor;
-use crate::protocol::store::index::Slot;
+use crate::protocol::store::index::KeyId;
 use crate::protocol::wire::boundary::Output;
 
 impl Expiry {
     /// Whether this node's claim must be retracted, because it has a time that this node's clock has not reached.
     /// Always false before the first clock reading.
-    pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
-        let (own_claim, last_reading) = (&self.own_claim, state.last_wall_reading());
+    pub(crate) fn watermarks_are_ahead(&self, state: &Replicated) -> bool {
+        let (own_claim, last_reading) = (&self.own_watermarks, state.last_wall_reading());
         let claim_time = own_claim.clock_floor.max(own_claim.purgeable.until);
         WallTime(0) < last_reading && last_reading < claim_time && state.wall() < claim_time
     }
@@ -46,13 +46,13 @@ impl Expiry {
         &mut self,
         state: &mut Replicated,
         gossip: &Gossip,
-        claims: Option<&[(NodeId, Stamp, ExpiryClaim)]>,
+        claims: Option<&[(NodeId, Stamp, ExpiryWatermarks)]>,
         output: &mut Output,
-    ) -> ExpiryClaim {
-        let (wall, mut own_claim) = (state.wall(), self.own_claim.clone());
+    ) -> ExpiryWatermarks {
+        let (wall, mut own_claim) = (state.wall(), self.own_watermarks.clone());
         // Step 1: lower `clock_floor` to the usual value for the corrected clock: now, minus the grace period.
         if own_claim.clock_floor > wall {
-            return ExpiryClaim {
+            return ExpiryWatermarks {
                 clock_floor: bucket_floor(self.grace_cutoff(state)),
                 ..own_claim
             };
@@ -78,9 +78,9 @@ impl Expiry {
         // number per call. Once none is left, lower `purgeable` and `agreed`.
         //
         // `from` is the position in the TTL index, ordered by (expiry time, store slot), at which those keys begin.
-        let from = (bucket_floor(wall).0.saturating_add(1), Slot(0));
+        let from = (bucket_floor(wall).0.saturating_add(1), KeyId(0));
         let is_agreed = |(_, slot)| {
-            state.store().key_at(slot).is_some_and(|key| state.store().is_agreed_purgeable(&key))
+            state.store().key_by_id(slot).is_some_and(|key| state.store().is_agreed_purgeable(&key))
         };
         if own_claim.agreed.until > wall
             && state.store().expiring_from(from, own_claim.agreed.until).any(is_agreed)

@@ -28,7 +28,7 @@ use crate::protocol::command::operation::{
 use crate::protocol::lifecycle::stability::Reason;
 use crate::protocol::model::id::Origin;
 use crate::protocol::shard::InjectedBug;
-use crate::protocol::store::claim::CLAIMS_KEY;
+use crate::protocol::store::claim::WATERMARKS_KEY;
 use crate::protocol::wire::boundary::{Input, Request};
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::record::Append;
@@ -167,7 +167,8 @@ fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
         cluster.expire(0, "key", 10);
         cluster.deliver();
         let has_agreed = |cluster: &Cluster, node: usize| {
-            cluster.shard(node).expiry().own_claim.agreed.until >= WallTime(START_MILLIS + 10_000)
+            cluster.shard(node).expiry().own_watermarks.agreed.until
+                >= WallTime(START_MILLIS + 10_000)
         };
         while injected_bug == InjectedBug::No
             && !(has_agreed(&cluster, 0) && has_agreed(&cluster, 1))
@@ -235,7 +236,7 @@ fn full_sync_adopts_the_source_claim() {
     cluster.deliver();
     let is_purgeable_everywhere = |cluster: &Cluster| {
         (0..2).all(|node| {
-            cluster.shard(node).expiry().own_claim.purgeable.until
+            cluster.shard(node).expiry().own_watermarks.purgeable.until
                 >= WallTime(START_MILLIS + 10_000)
         })
     };
@@ -252,7 +253,7 @@ fn full_sync_adopts_the_source_claim() {
     cluster.advance(20 * SECOND);
     assert_eq!(cluster.cells(new), 2);
     assert!(
-        !cluster.shard(new).expiry().own_claim.purgeable.dots.is_empty(),
+        !cluster.shard(new).expiry().own_watermarks.purgeable.dots.is_empty(),
         "the new node has adopted the claim"
     );
     cluster.set_cut(0, 1, false);
@@ -272,7 +273,8 @@ fn ttl_set_during_a_resync_revives_nothing() {
         cluster.expire(0, "key", 10);
         cluster.advance(15 * SECOND);
         while is_purgeable
-            && cluster.shard(0).expiry().own_claim.purgeable.until < WallTime(START_MILLIS + 15_000)
+            && cluster.shard(0).expiry().own_watermarks.purgeable.until
+                < WallTime(START_MILLIS + 15_000)
         {
             cluster.advance(Duration::from_millis(500));
         }
@@ -398,7 +400,8 @@ fn voters_stay_equal_although_they_purge_at_different_times() {
     }
     let have_all_agreed = |cluster: &Cluster| {
         (0..3).all(|node| {
-            cluster.shard(node).expiry().own_claim.agreed.until >= WallTime(START_MILLIS + 10_000)
+            cluster.shard(node).expiry().own_watermarks.agreed.until
+                >= WallTime(START_MILLIS + 10_000)
         })
     };
     while !have_all_agreed(&cluster) {
@@ -601,21 +604,26 @@ fn claim_round_trips() {
     dots.insert_all(Origin(7), 1, 9);
     let purgeable = Purgeable { until: WallTime(16_000), dots: dots.clone() };
     let agreed = Purgeable { until: WallTime(8_000), dots: VersionVector::default() };
-    let claim =
-        ExpiryClaim { clock_floor: WallTime(24_000), held: dots, purgeable, agreed, urgent: true };
+    let claim = ExpiryWatermarks {
+        clock_floor: WallTime(24_000),
+        stable_dots: dots,
+        purgeable,
+        agreed,
+        is_short_of_memory: true,
+    };
     let bytes = claim.encode();
-    assert_eq!(ExpiryClaim::decode(&bytes), Some(claim));
-    assert_eq!(ExpiryClaim::decode_watermark(&bytes), Some(WallTime(16_000)));
-    assert!(Key::from(CLAIMS_KEY).is_reserved());
+    assert_eq!(ExpiryWatermarks::decode(&bytes), Some(claim));
+    assert_eq!(ExpiryWatermarks::decode_purgeable_until(&bytes), Some(WallTime(16_000)));
+    assert!(Key::from(WATERMARKS_KEY).is_reserved());
     for length in 0..bytes.len() {
-        assert_eq!(ExpiryClaim::decode(&bytes[..length]), None);
+        assert_eq!(ExpiryWatermarks::decode(&bytes[..length]), None);
     }
 }
 
-/// Version 0.1.0 stored three times of 8 bytes each and three vectors, but no `urgent` flag.
+/// Version 0.1.0 stored three times of 8 bytes each and three vectors, but no `is_short_of_memory` flag.
 #[test]
 fn released_claim_format_decodes() {
     let none = VersionVector::default();
     let bytes = [vec![0; 24], rmp_serde::to_vec(&(&none, &none, &none)).unwrap()].concat();
-    assert_eq!(ExpiryClaim::decode(&bytes), Some(ExpiryClaim::default()));
+    assert_eq!(ExpiryWatermarks::decode(&bytes), Some(ExpiryWatermarks::default()));
 }

@@ -4,10 +4,10 @@
 //! Terms:
 //! - A *count* is the cell with the total of one origin's increments to a counter. Each increment replaces it by a new
 //!   version.
-//! - A fold drops finished origins, and merges their counts into one cell, the *sum* (`role::is_merged`). A sum does
+//! - A fold drops finished origins, and merges their counts into one cell, the *sum* (`role::is_merged_count_cell`). A sum does
 //!   not record which counts went into it.
 //! - A *write to the whole key* is a `SET`, a delete or an *end marker*, which records that the key has expired. It
-//!   supersedes the key's older cells (`role::covers_older_cells`).
+//!   supersedes the key's older cells (`role::supersedes_older_cells`).
 //! - A *collected delete* is a delete whose tombstone this replica has collected.
 //! - A replica is *left out* if a switch to strong mode completed without it.
 //!
@@ -18,7 +18,7 @@
 //! 2. A sum of ours, if the peer may have seen some of its counts but not all.
 //! 3. A write to the whole key, if the peer has a later sum or later cells of a stream. The write cannot take the older
 //!    increments out of the sum, and would leave only a fragment of the stream.
-//! 4. A late write that `Ledger::can_merge` refuses.
+//! 4. A late write that `Ledger::can_merge_late_cell` refuses.
 //! 5. A left-out replica's collected delete, if late writes cannot merge or the delete would leave a fragment of a
 //!    stream.
 //! 6. All our other new cells of the key, if our write to the whole key is an orphan.
@@ -51,7 +51,7 @@ pub(super) enum CellDisposition {
 }
 
 /// The cells of one key on both sides.
-pub(super) struct Sides<'a> {
+pub(super) struct KeySides<'a> {
     join: &'a Join<'a>,
     key: &'a Key,
     /// The cells of which both sides hold the same version.
@@ -99,7 +99,7 @@ pub(super) fn is_live_count(cell: &CellWrite) -> bool {
     role::is_count(cell) && is_live(cell)
 }
 
-impl<'a> Sides<'a> {
+impl<'a> KeySides<'a> {
     pub(super) fn new(
         join: &'a Join<'a>,
         key: &'a Key,
@@ -110,17 +110,18 @@ impl<'a> Sides<'a> {
         // The peer may have declared this key purgeable: the key has expired, and the peer drops its old cells as soon
         // as it is written again. If we bring a new write, that is about to happen. So plan as if the peer had dropped
         // them already.
-        let has_new_write =
-            !key.is_reserved() && only_ours.iter().any(|(_, dot, _)| !join.theirs.contains(*dot));
+        let has_new_write = !key.is_reserved()
+            && only_ours.iter().any(|(_, dot, _)| !join.their_context.contains(*dot));
         if has_new_write && join.is_purgeable(shared.iter().chain(&only_theirs)) {
             only_ours.append(&mut shared);
             only_theirs.clear();
         }
         let unseen =
-            || only_theirs.iter().filter(|(_, dot, _)| !join.state.context().contains(*dot));
-        let their_sums = only_theirs.iter().filter(|(.., cell)| role::is_merged(cell));
+            || only_theirs.iter().filter(|(_, dot, _)| !join.state.causal_context().contains(*dot));
+        let their_sums = only_theirs.iter().filter(|(.., cell)| role::is_merged_count_cell(cell));
         let may_be_fold_result = |cell: &&CellWrite| {
-            role::is_merged(cell) || is_live(cell) && role::role_of(key, &cell.field) == Role::Set
+            role::is_merged_count_cell(cell)
+                || is_live(cell) && role::role_of(key, &cell.field) == Role::Set
         };
         // `unshared_fold` is this replica's fold, if the peer has not applied it.
         let ours = shared.iter().chain(&only_ours).filter(|_| join.unshared_fold.is_some());
@@ -146,7 +147,7 @@ impl<'a> Sides<'a> {
     }
 
     /// Returns all of the peer's cells of the key.
-    fn theirs(&self) -> impl Iterator<Item = &Stamped> {
+    fn their_cells(&self) -> impl Iterator<Item = &Stamped> {
         self.shared.iter().chain(&self.only_theirs)
     }
 
@@ -159,31 +160,34 @@ impl<'a> Sides<'a> {
     /// Returns the disposition of each cell that only this replica stores. The result also has the peer's cells that
     /// must be deleted although no tombstone for them is stored here.
     pub(super) fn dispositions(&self) -> Vec<(Stamped, CellDisposition)> {
-        let mut all: Vec<_> =
+        let mut dispositions: Vec<_> =
             self.only_ours.iter().map(|it| (it.clone(), self.disposition(it))).collect();
         // A reserved key has the cluster's own data, such as the roster. The rules below are only for clients' keys.
         if self.key.is_reserved() {
-            return all;
+            return dispositions;
         }
         // A collected delete is written again as a new tombstone. It becomes an orphan instead if late writes cannot
         // merge, or if the key is a stream with other live cells at the peer, because only a fragment of that stream
         // would remain.
-        let merges_late_writes = self.join.trust.left_out.is_some_and(Ledger::merges_late_writes);
-        let for_collected_delete = if merges_late_writes && self.latest_stream_stamp.is_none() {
-            CellDisposition::NeedsTombstone
-        } else {
-            CellDisposition::Orphan
-        };
-        all.extend(self.collected_deletes().map(|it| (it, for_collected_delete)));
+        let allows_late_writes =
+            self.join.trust.left_out_ledger.is_some_and(Ledger::allows_late_writes);
+        let collected_delete_disposition =
+            if allows_late_writes && self.latest_stream_stamp.is_none() {
+                CellDisposition::NeedsTombstone
+            } else {
+                CellDisposition::Orphan
+            };
+        dispositions.extend(self.collected_deletes().map(|it| (it, collected_delete_disposition)));
         let has_whole_key_write = |wanted| {
-            all.iter().any(|((.., cell), disposition)| {
-                role::covers_older_cells(&cell.field) && *disposition == wanted
+            dispositions.iter().any(|((.., cell), disposition)| {
+                role::supersedes_older_cells(&cell.field) && *disposition == wanted
             })
         };
         if has_whole_key_write(CellDisposition::Orphan) {
             // Our other new cells were written on top of that write, so they are set aside with it.
-            let kept =
-                all.iter_mut().filter(|(_, disposition)| *disposition == CellDisposition::Keep);
+            let kept = dispositions
+                .iter_mut()
+                .filter(|(_, disposition)| *disposition == CellDisposition::Keep);
             kept.for_each(|(_, disposition)| *disposition = CellDisposition::Orphan);
         } else if has_whole_key_write(CellDisposition::Keep) && !self.has_unseen_cells {
             // Say that we ran `SET` on a counter, and the peer meanwhile folded the counts that the `SET` replaced into
@@ -191,49 +195,54 @@ impl<'a> Sides<'a> {
             // survive the merge. We have seen all that is in the sum, so delete it with a tombstone.
             let store = self.join.state.store();
             let sums = self.only_theirs.iter().filter(|(stamp, dot, cell)| {
-                role::is_merged(cell) && !store.would_lose(*stamp, dot.seq, cell)
+                role::is_merged_count_cell(cell) && !store.would_lose(*stamp, dot.seq, cell)
             });
-            all.extend(sums.map(|it| (it.clone(), CellDisposition::NeedsTombstone)));
+            dispositions.extend(sums.map(|it| (it.clone(), CellDisposition::NeedsTombstone)));
         }
-        all
+        dispositions
     }
 
     /// Decides on a cell that only this replica holds.
-    fn disposition(&self, version: &Stamped) -> CellDisposition {
-        let (Join { theirs, unshared_fold, trust, .. }, (stamp, dot, cell)) = (self.join, version);
+    fn disposition(&self, our_version: &Stamped) -> CellDisposition {
+        let (Join { their_context, unshared_fold, trust, .. }, (stamp, dot, cell)) =
+            (self.join, our_version);
         // A sum from a fold that only this replica has applied must not be added to counts that it already includes.
-        if unshared_fold.is_some() && role::is_merged(cell) && self.equals_their_counts(cell) {
+        if unshared_fold.is_some()
+            && role::is_merged_count_cell(cell)
+            && self.equals_their_counts(cell)
+        {
             return CellDisposition::Redundant;
         }
-        if let Some(fold) = unshared_fold
-            .filter(|fold| role::is_merged(cell) && fold.is_known_to(theirs.vector, theirs.fold))
-        {
+        if let Some(fold) = unshared_fold.filter(|fold| {
+            role::is_merged_count_cell(cell)
+                && fold.shares_dropped_origin(their_context.vector, their_context.fold)
+        }) {
             // The peer knows origins that our fold has dropped, so it may have seen counts that went into this sum. It
             // has seen all of them if it has applied the previous fold and has every dot that our fold dropped. Its
             // cells then replace the sum. Otherwise it is unknown how much of the sum is new to the peer.
             let has_previous_fold =
-                fold.parameters.previous.is_none_or(|it| theirs.has_applied(it));
-            return if has_previous_fold && theirs.covers(&fold.parameters.dropped) {
+                fold.parameters.previous.is_none_or(|it| their_context.has_applied(it));
+            return if has_previous_fold && their_context.covers(&fold.parameters.dropped) {
                 CellDisposition::Redundant
             } else {
                 CellDisposition::Orphan
             };
         }
-        if theirs.contains(*dot) {
+        if their_context.contains(*dot) {
             return CellDisposition::Remove;
         }
         if self.key.is_reserved() {
             // A reserved key has no orphans. Its new cells are kept, except that members below wire level 23 would
             // reject a cell whose origin the peer's fold has dropped.
             let is_refused =
-                self.join.has_dropped(*dot) && self.join.state.level().get() < LEVEL_23;
+                self.join.peer_has_dropped(*dot) && self.join.state.level().get() < LEVEL_23;
             return if is_refused { CellDisposition::Remove } else { CellDisposition::Keep };
         }
-        if is_live_count(cell) && self.may_repeat_old_increments(version) {
+        if is_live_count(cell) && self.may_repeat_old_increments(our_version) {
             return CellDisposition::Orphan;
         }
         let has_later_whole_key_cell = || {
-            self.theirs().any(|(their_stamp, _, their_cell)| {
+            self.their_cells().any(|(their_stamp, _, their_cell)| {
                 their_cell.field.is_whole_key() && their_stamp > stamp
             })
         };
@@ -242,11 +251,12 @@ impl<'a> Sides<'a> {
         //   remove with new ones that should stay.
         // - The peer has later cells of a stream, which would survive without the stream's older cells. That is no
         //   concern if the peer has itself replaced or deleted the whole key after our write.
-        let leaves_partial_value = role::covers_older_cells(&cell.field)
+        let leaves_partial_value = role::supersedes_older_cells(&cell.field)
             && (self.latest_sum_stamp > Some(*stamp) && self.has_unseen_cells
                 || self.latest_stream_stamp > Some(*stamp) && !has_later_whole_key_cell());
         let is_unmergeable_late_write = |ledger: &Ledger| {
-            self.join.is_late_write(ledger, version) && !ledger.can_merge(*stamp, cell)
+            self.join.is_late_write(ledger, our_version)
+                && !ledger.can_merge_late_cell(*stamp, cell)
         };
         let is_lone_end_marker = Role::of(&cell.field) == Role::EndMarker
             && !self.only_ours.iter().any(|(.., it)| is_live(it));
@@ -255,7 +265,7 @@ impl<'a> Sides<'a> {
             // nothing to apply, so drop the marker instead of making it an orphan.
             return CellDisposition::Redundant;
         }
-        if leaves_partial_value || trust.left_out.is_some_and(is_unmergeable_late_write) {
+        if leaves_partial_value || trust.left_out_ledger.is_some_and(is_unmergeable_late_write) {
             CellDisposition::Orphan
         } else {
             CellDisposition::Keep
@@ -266,7 +276,7 @@ impl<'a> Sides<'a> {
     /// counts, and the sum is redundant. Returns false if the peer has a cell that we have not seen, or if only we have
     /// a write to the whole key.
     fn equals_their_counts(&self, sum: &CellWrite) -> bool {
-        let amount = |cell: &CellWrite| cell.content.value().map_or(0, role::count_sum);
+        let amount = |cell: &CellWrite| cell.content.value().map_or(0, role::count_total);
         let our_other_cells =
             || self.only_ours.iter().map(|(.., cell)| cell).filter(|cell| cell.field != sum.field);
         // If we store another version of one of the peer's counts, our fold has not merged that count.
@@ -275,7 +285,7 @@ impl<'a> Sides<'a> {
         };
         let parts = self.only_theirs.iter().map(|(.., cell)| cell).filter(is_part).map(amount);
         !self.has_unseen_cells
-            && !our_other_cells().any(|cell| role::covers_older_cells(&cell.field))
+            && !our_other_cells().any(|cell| role::supersedes_older_cells(&cell.field))
             && parts.reduce(i64::wrapping_add) == Some(amount(sum))
     }
 
@@ -284,26 +294,26 @@ impl<'a> Sides<'a> {
     /// back.
     fn may_repeat_old_increments(&self, version: &Stamped) -> bool {
         let (stamp, dot, cell) = version;
-        if let Some((.., theirs)) =
-            self.theirs().find(|(.., it)| it.field == cell.field && is_live(it))
+        if let Some((.., their_count)) =
+            self.their_cells().find(|(.., it)| it.field == cell.field && is_live(it))
         {
             // The peer still has a live version of the count, so the two merge as usual unless that version is a sum.
-            return role::is_merged(theirs);
+            return role::is_merged_count_cell(their_count);
         }
         // The count's owner is the origin whose increments it stores. `count_start` is the stamp of the first of them.
-        let owner = role::owner(&cell.key, &cell.field);
+        let owner = role::origin_in_field(&cell.key, &cell.field);
         let is_owner_dropped =
-            owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
-        let count_start = role::floor(Role::Count, *stamp, &cell.content);
+            owner.zip(self.join.their_context.fold).is_some_and(|(it, fold)| fold.drops(it));
+        let count_start = role::superseding_threshold(Role::Count, *stamp, &cell.content);
         // If the peer still has a write that supersedes the count, the ordinary merge removes the count.
-        let is_superseded = self.theirs().any(|(their_stamp, _, their_cell)| {
-            role::covers_older_cells(&their_cell.field) && *their_stamp > count_start
+        let is_superseded = self.their_cells().any(|(their_stamp, _, their_cell)| {
+            role::supersedes_older_cells(&their_cell.field) && *their_stamp > count_start
         });
         let may_be_deleted =
             owner == Some(dot.origin) && !is_superseded && self.join.has_unseen_deletes;
         // Neither a sum nor a delete matters if the peer has certainly never seen any version of the count.
         (is_owner_dropped && self.latest_sum_stamp.is_some() || may_be_deleted)
-            && !self.join.is_new_count(version)
+            && !self.join.is_count_unseen_by_peer(version)
     }
 
     /// Returns a tombstone for each cell of the peer that this replica has deleted, if the original tombstone has been
@@ -315,19 +325,19 @@ impl<'a> Sides<'a> {
         let Join { state, trust, .. } = self.join;
         // If the key has expired at the peer, its cells are invisible and need no tombstones. But they do if we bring a
         // new write, which the old TTL would otherwise hide.
-        let is_expired = has_expired(self.theirs(), state.wall())
-            && self.only_ours.iter().all(|(_, dot, _)| self.join.theirs.contains(*dot));
-        let needs_tombstones = trust.left_out.is_some() && !trust.is_damaged && !is_expired;
+        let is_expired = has_expired(self.their_cells(), state.wall())
+            && self.only_ours.iter().all(|(_, dot, _)| self.join.their_context.contains(*dot));
+        let needs_tombstones = trust.left_out_ledger.is_some() && !trust.is_damaged && !is_expired;
         // A cell was deleted here if this replica has seen it and no longer stores it, and neither a newer cell nor a
         // fold explains why it is gone.
         let is_deleted = move |(stamp, dot, cell): &&Stamped| {
             needs_tombstones
                 && is_live(cell)
-                && state.context().contains(*dot)
+                && state.causal_context().contains(*dot)
                 && state.store().stamp(*dot).is_none()
                 && !state.store().would_lose(*stamp, dot.seq, cell)
                 && !self.only_ours.iter().any(|(.., ours)| {
-                    role::covers_older_cells(&ours.field) || ours.field == cell.field
+                    role::supersedes_older_cells(&ours.field) || ours.field == cell.field
                 })
                 && !self.may_be_folded(cell)
         };
@@ -341,27 +351,27 @@ impl<'a> Sides<'a> {
     ///
     /// For example, origin A's count is 5 when this replica deletes the key, and the tombstone is later collected. A
     /// has not seen the delete, and increments its count to 7. Merging that version would bring back the deleted 5.
-    pub(super) fn has_deleted_part(&self, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
+    pub(super) fn has_deleted_increments(&self, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
         let (state, count_start) =
-            (self.join.state, role::floor(Role::Count, stamp, &cell.content));
+            (self.join.state, role::superseding_threshold(Role::Count, stamp, &cell.content));
         // `count_start` is the stamp of the count's first version. This replica has all of the origin's dots up to
         // `seq`. If a stored cell among them has that stamp or a later one, the first version was among them too.
         let has_seen_first_version = || {
             let seq = state.vector().origin(dot.origin)?.dense();
-            Some(state.store().latest_up_to(Dot { seq, ..dot })? >= count_start)
+            Some(state.store().last_stamp_up_to(Dot { seq, ..dot })? >= count_start)
         };
         // The count is new here, although an earlier version was seen. No stored cell explains why that version is
         // gone, and the peer has not seen all the deletes that were collected here.
         is_live_count(cell)
-            && role::owner(&cell.key, &cell.field) == Some(dot.origin)
-            && !state.context().contains(dot)
+            && role::origin_in_field(&cell.key, &cell.field) == Some(dot.origin)
+            && !state.causal_context().contains(dot)
             && has_seen_first_version() == Some(true)
             && self
                 .only_ours
                 .iter()
-                .all(|(.., ours)| ours.field != cell.field && !role::is_merged(ours))
+                .all(|(.., ours)| ours.field != cell.field && !role::is_merged_count_cell(ours))
             && !state.store().would_lose(stamp, dot.seq, cell)
-            && !self.join.theirs.covers(state.horizon())
+            && !self.join.their_context.covers(state.horizon())
     }
 }
 
@@ -370,21 +380,25 @@ impl Join<'_> {
     /// time, and the declared dots include all its cells.
     fn is_purgeable<'c>(&self, mut cells: impl Iterator<Item = &'c Stamped> + Clone) -> bool {
         has_expired(cells.clone(), self.purgeable.until)
-            && cells.all(|(stamp, dot, _)| self.purgeable.dots.includes(*stamp, *dot))
+            && cells.all(|(stamp, dot, _)| self.purgeable.dots.includes_cell(*stamp, *dot))
     }
 
     /// Whether the peer's fold has dropped the dot's origin.
-    fn has_dropped(&self, dot: Dot) -> bool {
-        self.theirs.fold.is_some_and(|fold| fold.drops(dot.origin))
+    fn peer_has_dropped(&self, dot: Dot) -> bool {
+        self.their_context.fold.is_some_and(|fold| fold.drops(dot.origin))
     }
 
     /// Whether the last switch to strong mode completed without this cell, which the peer has not seen. A count is
-    /// judged by the stamp of its first increment (`role::floor`).
+    /// judged by the stamp of its first increment (`role::superseding_threshold`).
     fn is_late_write(&self, ledger: &Ledger, (stamp, dot, cell): &Stamped) -> bool {
-        let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
+        let judged_stamp = role::superseding_threshold(
+            role::role_of(&cell.key, &cell.field),
+            *stamp,
+            &cell.content,
+        );
         // A replica that found no peer continues with its own data. The dots that its own fold has recorded for dropped
         // origins then do not count as late.
-        let is_folded = self.has_no_peer && self.state.fold_holds(*dot);
-        !ledger.admits(floor, *dot) && !is_folded
+        let is_folded = self.has_no_peer && self.state.is_folded(*dot);
+        !ledger.is_on_time(judged_stamp, *dot) && !is_folded
     }
 }

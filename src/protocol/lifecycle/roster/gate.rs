@@ -26,19 +26,19 @@ use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::switch::Start;
 
 impl Roster {
-    /// Decides a peer's clearance from its handshake. `holds_horizon` says whether the peer has all dots up to this
+    /// Decides a peer's clearance from its handshake. `peer_covers_horizon` says whether the peer has all dots up to this
     /// node's horizon.
     pub(crate) fn clearance(
         &self,
         peer: NodeId,
         origin: Origin,
         handshake: &Handshake,
-        holds_horizon: bool,
+        peer_covers_horizon: bool,
     ) -> Clearance {
         match () {
             () if self.has_ended(peer, handshake.incarnation) => Clearance::Retired,
-            () if !holds_horizon && !handshake.filling => Clearance::Behind,
-            () if self.active(peer) == Some(origin) => Clearance::Active,
+            () if !peer_covers_horizon && !handshake.filling => Clearance::Behind,
+            () if self.active_origin(peer) == Some(origin) => Clearance::Active,
             () => Clearance::Unknown,
         }
     }
@@ -61,16 +61,16 @@ impl Roster {
         peer: NodeId,
         requests_reply: bool,
     ) -> Option<Handshake> {
-        let known = self.incarnations.get(&peer);
+        let latest = self.incarnations.get(&peer);
         let (origin, peer_incarnation) = (
-            known.and_then(|known| known.origin),
-            known.map_or(0, |known| known.incarnation.max(known.ended_up_to)),
+            latest.and_then(|latest| latest.origin),
+            latest.map_or(0, |latest| latest.incarnation.max(latest.ended_up_to)),
         );
         let clearance = gossip.record_sent_handshake(state, now, peer, origin, requests_reply)?;
-        self.handshakes_sent += 1;
+        self.sent_handshake_count += 1;
         let entry = self.own_entry_dot.and_then(|dot| Some((dot, state.store().cell(dot)?)));
         Some(Handshake {
-            number: self.handshakes_sent,
+            number: self.sent_handshake_count,
             incarnation: state.config().incarnation,
             digest: Digest(state.vector().to_send()),
             lamport: state.lamport(),
@@ -91,7 +91,7 @@ impl Roster {
     /// Whether the roster does not list this node's current incarnation yet.
     pub(crate) fn lacks_own_entry(&self, state: &Replicated) -> bool {
         self.own_entry_dot.is_none()
-            && self.active(state.config().node) != Some(state.config().origin)
+            && self.active_origin(state.config().node) != Some(state.config().origin)
     }
 
     /// Whether this node must write its entry again, after a peer has given it the clearance `Unknown`. `peer_lamport`
@@ -115,12 +115,12 @@ impl Roster {
         // case: a peer with a full roster would answer `Unknown` forever.
         let is_tie = own_stamp
             .is_some_and(|stamp| (stamp.epoch, stamp.lamport) == (state.epoch(), peer_lamport));
-        let retries_tie = is_tie && gossip.count_tie(peer);
+        let retries_tie = is_tie && gossip.record_counter_tie(peer);
         // Once this node's entry says that it has left, every peer that has the entry answers `Unknown`. That is
         // expected, and a rewrite would do harm. Such a peer accepts nothing from this node but the entry in its
         // handshake, and each rewrite takes a new dot. If the peer missed one of them, the gap would never be filled,
         // and the peer could never confirm that it has all of this node's writes.
-        let has_announced_leave = self.leaving && own_stamp.is_some();
+        let has_announced_leave = self.is_leaving && own_stamp.is_some();
         !has_announced_leave && (own_stamp.is_none_or(is_outdated) || retries_tie)
     }
 }

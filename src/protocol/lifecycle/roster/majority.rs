@@ -42,7 +42,8 @@ impl Roster {
     /// Whether `is_in` holds for a majority of the active members that are not resting, or of all active members if
     /// they all rest. Ignores the members in `without`.
     pub(crate) fn is_majority(&self, without: &[NodeId], is_in: impl Fn(NodeId) -> bool) -> bool {
-        let members = self.actives().map(|(node, _)| node).filter(|it| !without.contains(it));
+        let members =
+            self.active_members().map(|(node, _)| node).filter(|it| !without.contains(it));
         Tally::of(members, |node| self.rests(node), is_in).is_majority()
     }
 
@@ -56,7 +57,7 @@ impl Roster {
         // A peer may have begun to rest since it wrote the roster entry that this node has. So it counts as linked only
         // if that entry is from its present incarnation.
         let has_current_entry =
-            |node| self.active(node).is_some_and(|it| self.is_incarnation(node, it));
+            |node| self.active_origin(node).is_some_and(|it| self.is_current_origin(node, it));
         self.is_majority(without, |node| {
             node == state.config().node
                 || gossip.peers().live(node).is_some() && has_current_entry(node)
@@ -68,7 +69,7 @@ impl Roster {
     pub(crate) fn begin_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let own = state.config().node;
         let does_another_member_count =
-            self.actives().any(|(node, _)| node != own && !self.rests(node));
+            self.active_members().any(|(node, _)| node != own && !self.rests(node));
         let begins = self.rest == Rest::Counts
             && does_another_member_count
             && self.is_linked_to_majority(state, gossip, &[own]);

@@ -21,7 +21,7 @@ impl Roster {
     /// operator's choice of the number of voters, and the past members that are most likely to return with writes.
     pub(crate) fn retained(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let is_needed = |node: &NodeId| {
-            self.active(*node).is_some()
+            self.active_origin(*node).is_some()
                 || voters.contains(node)
                 || self.declaration(*node).is_some_and(|it| it.fixes_voters)
         };
@@ -32,9 +32,9 @@ impl Roster {
         // `open_origins`.
         past.sort_by_key(|node| {
             let is_retired = self.open_origins(*node).next().is_some();
-            Reverse((is_retired.then(|| self.has_directory(*node)), self.stamp(*node)))
+            Reverse((is_retired.then(|| self.has_directory(*node)), self.entry_stamp(*node)))
         });
-        retained.extend(past.into_iter().take(PAST_MIN.max(self.actives().count() / 2)));
+        retained.extend(past.into_iter().take(PAST_MIN.max(self.active_members().count() / 2)));
         retained.into_iter().collect()
     }
 
@@ -58,7 +58,7 @@ impl Roster {
         let is_recently_retired = |node: &NodeId| {
             self.member(*node).is_some_and(|it| it.state == State::Retired)
                 && self.has_directory(*node)
-                && self.stamp(*node).is_some_and(|it| it.lamport.0 > floor)
+                && self.entry_stamp(*node).is_some_and(|it| it.lamport.0 > floor)
         };
         self.members.keys().copied().filter(is_recently_retired).collect()
     }
@@ -71,7 +71,7 @@ impl Roster {
     /// folding for a long time.
     pub(crate) fn may_be_minority(&self, floor: u64) -> bool {
         let (recently_retired, actives): (_, Vec<_>) =
-            (self.recently_retired(floor), self.actives().map(|(node, _)| node).collect());
+            (self.recently_retired(floor), self.active_members().map(|(node, _)| node).collect());
         (recently_retired.len(), Reverse(recently_retired.first()))
             > (actives.len(), Reverse(actives.first()))
     }

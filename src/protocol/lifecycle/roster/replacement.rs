@@ -71,7 +71,7 @@ impl Roster {
         nodes: &[NodeId],
     ) -> Option<Vec<NodeId>> {
         let replaced: Vec<_> =
-            nodes.iter().copied().filter(|node| self.active(*node).is_some()).collect();
+            nodes.iter().copied().filter(|node| self.active_origin(*node).is_some()).collect();
         (replaced.is_empty() || self.is_linked_to_majority(state, gossip, nodes))
             .then_some(replaced)
     }

@@ -79,7 +79,7 @@ fn of_cell(CellWrite { key, field, content, .. }: &CellWrite) -> String {
         return "(the cluster's own data, such as the member list)".to_owned();
     }
     let ((key_database, key), field) = (Database::split(key), field.as_bytes());
-    let member = role::member(field).map(|(member, _)| member).unwrap_or_default();
+    let member = role::split_set_field(field).map(|(member, _)| member).unwrap_or_default();
     let command = match (Role::of(field), content.value()) {
         (_, Some(value)) if field.is_empty() => format_command("SET", [key, value]),
         (_, None) if field.is_empty() => format_command("DEL", [key]),
@@ -87,7 +87,7 @@ fn of_cell(CellWrite { key, field, content, .. }: &CellWrite) -> String {
             format!(
                 "{} (this writer's total: {})",
                 format_command("INCRBY", [key]),
-                role::count_sum(value)
+                role::count_total(value)
             )
         }
         (Role::Hash, Some(value)) => format_command("HSET", [key, role::name(field), value]),

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Shard;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::Origin;
-pub(crate) use messages::{Narration, identity};
+pub(crate) use messages::{Narration, pairing_id};
 
 /// How many writers of a version vector are shown, and how many of each one's latest ranges.
 const WRITERS_MAX: usize = 16;
@@ -65,7 +65,7 @@ impl Position {
         if mode == Mode::Strong {
             let log = shard.strong.log().group().map(|group| LogPosition {
                 recorded: group.recorded_end(),
-                committed: group.committed(),
+                committed: group.decided_slot_count(),
                 applied: hard_state.ledger.slot,
                 is_primary: group.primary() == Some(group.voter()),
             });

@@ -15,13 +15,15 @@
 //!   whole key, such as its expiry time. The *elements* follow, sorted by name. They are the cells of the value, such
 //!   as a hash's fields.
 //!
-//! A cell's `Role` says what it is for, for example a hash field or one origin's count of a counter. `Context` is a
+//! A cell's `Role` says what it is for, for example a hash field or one origin's count of a counter. `CausalContext` is a
 //! cell's causal context, and `Packer` a byte buffer with methods for encoding.
 
 use std::ops::Range;
 
-use super::item::{Context, PackedCell, SplitField, Writer};
-use super::{DirectoryEntry, Header, INTACT, LIVE, RawRecord, Record, is_live, offset, tag};
+use super::item::{CausalContext, PackedCell, SplitField, Writer};
+use super::{
+    DirectoryEntry, Header, INTACT, LIVE, RawRecord, Record, cell_offset, dot_tag, is_live,
+};
 use crate::protocol::model::packed::{Packer, Unpacker};
 use crate::protocol::model::role::Role;
 use crate::protocol::store::Fingerprint;
@@ -39,7 +41,7 @@ const CELLS_MAX: usize = if cfg!(test) { 6 } else { 144 };
 const CONTENT_BYTES_PER_CELL: usize = 96;
 /// The bytes that a table may take for each cell, overhead included. This limit keeps offsets within 15 bits.
 const TABLE_BYTES_PER_CELL: usize = CONTENT_BYTES_PER_CELL + 48;
-/// The approximate size of a writer entry. Edits other than `put_only` leave unused entries in place, so
+/// The approximate size of a writer entry. Edits other than `put_only_cell` leave unused entries in place, so
 /// `Editor::admits` refuses a table that has more entries than cells. The key is then packed anew, which drops the
 /// unused ones.
 const WRITER_BYTES: usize = 20;
@@ -51,7 +53,7 @@ pub(in crate::protocol::store) struct Editor<'a> {
     scratch: &'a mut Packer,
     header: Header,
     /// The offset in `bytes` at which the cells section begins.
-    start: usize,
+    cells_start: usize,
 }
 
 /// Whether a key with this many cells may be packed. `bytes` is the total size of the key and of its cells' names and
@@ -75,7 +77,7 @@ pub(in crate::protocol::store) fn capacity_for(bytes: usize) -> usize {
 pub(in crate::protocol::store) fn pack_single(
     key: &[u8],
     cell: CellRef<'_>,
-    context: Context<'_>,
+    causal_context: CausalContext<'_>,
     record: &mut Packer,
 ) -> bool {
     if key.len() + cell.value_bytes() > SHORT_BYTES_MAX {
@@ -88,7 +90,7 @@ pub(in crate::protocol::store) fn pack_single(
     let (writer_start, writer) = (record.0.len(), Writer::of(cell, 0));
     writer.write(record);
     record.0[writer_start - 1] = (record.0.len() - writer_start) as u8;
-    PackedCell::write(record, &SplitField::of(&[]), cell, context, writer);
+    PackedCell::write(record, &SplitField::of(&[]), cell, causal_context, writer);
     record.0.len() <= SHORT_BYTES_MAX
 }
 
@@ -104,31 +106,37 @@ pub(in crate::protocol::store) fn pack(
     if entry.key.is_reserved() {
         return false;
     }
-    // `whole` is the cell with the empty field: a string, or the tombstone of a deleted key.
-    let whole = entry.whole.as_ref();
+    // `whole_key_cell` is the cell with the empty field: a string, or the tombstone of a deleted key.
+    let whole_key_cell = entry.whole_key_cell.as_ref();
     let Some(fields) = &entry.fields else {
-        return whole
-            .is_some_and(|it| pack_single(&entry.key, it.as_cell_ref(), it.context(), record));
+        return whole_key_cell.is_some_and(|it| {
+            pack_single(&entry.key, it.as_cell_ref(), it.causal_context(), record)
+        });
     };
-    let cells = fields.cells.len() + usize::from(whole.is_some());
-    let bytes =
-        entry.key.len() + fields.bytes + whole.map_or(0, |it| it.as_cell_ref().value_bytes());
+    let cells = fields.cells.len() + usize::from(whole_key_cell.is_some());
+    let bytes = entry.key.len()
+        + fields.bytes
+        + whole_key_cell.map_or(0, |it| it.as_cell_ref().value_bytes());
     if fields.cells.is_large() || !is_small_enough_to_pack(cells, bytes) {
         return false;
     }
     let mut table = Editor::create(&entry.key, record, scratch);
     for (field, cell) in entry.cells() {
-        let name = SplitField::of(field);
+        let split_field = SplitField::of(field);
         // The cells come sorted, so each goes at the end of the controls or of the elements. `Err(index)` tells `put`
         // to insert.
-        let index = if name.is_element() { table.header.count } else { table.header.controls };
-        if !table.keeps_single_type(&name) || table.bytes.len() > bytes_max(cells) {
+        let index = if split_field.is_element() {
+            table.header.cell_count
+        } else {
+            table.header.control_count
+        };
+        if !table.keeps_single_type(&split_field) || table.bytes.len() > table_bytes_max(cells) {
             return false;
         }
-        table.prepare_for(name.role);
-        table.put(Err(index.into()), &name, cell.as_cell_ref(), cell.context());
+        table.add_hash_sum_if_needed(split_field.role);
+        table.put(Err(index.into()), &split_field, cell.as_cell_ref(), cell.causal_context());
     }
-    table.set_sum(fields.hash_sum);
+    table.set_hash_sum(fields.hash_sum);
     if fields.is_fold_candidate {
         table.set_fold_candidate();
     }
@@ -136,17 +144,17 @@ pub(in crate::protocol::store) fn pack(
 }
 
 /// Returns the most bytes that a table with this many cells may take.
-fn bytes_max(cells: usize) -> usize {
+fn table_bytes_max(cells: usize) -> usize {
     SHORT_BYTES_MAX + cells * TABLE_BYTES_PER_CELL
 }
 
-/// Encodes the directory entry of a cell that begins at `offset` in the cells section: 15 bits of offset, one bit that
+/// Encodes the directory entry of a cell that begins at `cell_offset` in the cells section: 15 bits of offset, one bit that
 /// says whether the cell is live, and a one-byte hash of its sequence number.
 #[inline]
 fn directory_entry(offset: usize, cell: CellRef<'_>) -> DirectoryEntry {
     assert!(offset < LIVE.into(), "a table stays far below 32 KiB");
     let [low, high] = (offset as u16 | cell.value.map_or(0, |_| LIVE)).to_le_bytes();
-    [low, high, tag(cell.seq)]
+    [low, high, dot_tag(cell.seq)]
 }
 
 impl<'a> Editor<'a> {
@@ -161,7 +169,7 @@ impl<'a> Editor<'a> {
         record.string(key);
         record.0.extend_from_slice(&Header::EMPTY.bytes());
 
-        Self { start: record.0.len(), bytes: &mut record.0, scratch, header: Header::EMPTY }
+        Self { cells_start: record.0.len(), bytes: &mut record.0, scratch, header: Header::EMPTY }
     }
 
     /// Opens a table for editing, and drops any padding after its directory.
@@ -172,9 +180,9 @@ impl<'a> Editor<'a> {
     ) -> Self {
         let mut rest = Unpacker::new(bytes);
         let header = Header::read(rest.string().and(rest.array()).expect(INTACT));
-        let start = bytes.len() - rest.rest().len() + header.sum_bytes();
-        let table = Self { bytes, scratch, header, start };
-        let end = table.entry_offset(header.count.into());
+        let cells_start = bytes.len() - rest.rest().len() + header.hash_sum_bytes();
+        let table = Self { bytes, scratch, header, cells_start };
+        let end = table.directory_entry_offset(header.cell_count.into());
         table.bytes.truncate(end);
         table
     }
@@ -184,89 +192,98 @@ impl<'a> Editor<'a> {
         RawRecord(self.bytes).open()
     }
 
-    /// Whether the table can take this cell and stay within its limits. `found` is the result of `Record::search` for
+    /// Whether the table can take this cell and stay within its limits. `search_result` is the result of `Record::search` for
     /// the cell's name: `Ok` if the cell replaces another, and `Err` if it is new.
     #[inline]
     pub(in crate::protocol::store) fn admits(
         &self,
-        found: Result<usize, usize>,
-        name: &SplitField<'_>,
+        search_result: Result<usize, usize>,
+        split_field: &SplitField<'_>,
         cell: CellRef<'_>,
     ) -> bool {
-        let cells = usize::from(self.header.count) + usize::from(found.is_err());
+        let cells = usize::from(self.header.cell_count) + usize::from(search_result.is_err());
         cells <= CELLS_MAX
-            && self.bytes.len() + name.stem.len() + cell.value_bytes() <= bytes_max(cells)
+            && self.bytes.len() + split_field.stem.len() + cell.value_bytes()
+                <= table_bytes_max(cells)
             && usize::from(self.header.writer_bytes) <= (cells + 1) * WRITER_BYTES
-            && self.keeps_single_type(name)
+            && self.keeps_single_type(split_field)
     }
 
     /// Whether the key would still have a single type with this field. A string and the cells of a counter are the same
     /// type.
     #[inline]
-    fn keeps_single_type(&self, name: &SplitField<'_>) -> bool {
+    fn keeps_single_type(&self, split_field: &SplitField<'_>) -> bool {
         // Among the controls, `Role::Other` is the cell with the empty field.
         let has_string = || self.record().control(Role::Other).is_some_and(|it| it.value.is_some());
-        let has_elements = self.header.count > self.header.controls;
-        if !name.is_element() {
+        let has_elements = self.header.cell_count > self.header.control_count;
+        if !split_field.is_element() {
             true
         } else if has_elements {
-            name.role == self.header.role
+            split_field.role == self.header.role
         } else {
-            name.role == Role::Count || !has_string()
+            split_field.role == Role::Count || !has_string()
         }
     }
 
-    /// Replaces or adds a cell that the table admits. `found` is `Ok` with the directory index of the cell to replace,
+    /// Replaces or adds a cell that the table admits. `search_result` is `Ok` with the directory index of the cell to replace,
     /// or `Err` with the index at which to insert.
     pub(in crate::protocol::store) fn put(
         &mut self,
-        found: Result<usize, usize>,
-        name: &SplitField<'_>,
+        search_result: Result<usize, usize>,
+        split_field: &SplitField<'_>,
         cell: CellRef<'_>,
-        context: Context<'_>,
+        causal_context: CausalContext<'_>,
     ) {
-        let has_other_cells = usize::from(self.header.count) != usize::from(found.is_ok());
+        let has_other_cells =
+            usize::from(self.header.cell_count) != usize::from(search_result.is_ok());
         if !has_other_cells {
-            return self.put_only(name, cell, context);
+            return self.put_only_cell(split_field, cell, causal_context);
         }
         let record = self.record();
-        let (writer, end) = (Writer::find(record.writers, cell.stamp), record.cells.len());
+        let (writer, end) = (Writer::find(record.writers, cell.stamp), record.cell_section.len());
         // A new cell is appended to the cells section, and a new version takes the old one's bytes.
-        let span = found.map_or(end..end, |index| record.bytes_of(index));
-        self.header = record.header_after(found, name, cell.value.is_some());
+        let span = search_result.map_or(end..end, |index| record.cell_span(index));
+        self.header = record.header_after(search_result, split_field, cell.value.is_some());
         let writer = writer.unwrap_or_else(|| self.add_writer(cell));
 
-        let (Ok(index) | Err(index)) = found;
-        let entry_span =
-            self.entry_offset(index)..self.entry_offset(index + usize::from(found.is_ok()));
+        let (Ok(index) | Err(index)) = search_result;
+        let entry_span = self.directory_entry_offset(index)
+            ..self.directory_entry_offset(index + usize::from(search_result.is_ok()));
         splice(self.bytes, entry_span, &directory_entry(span.start, cell));
 
         self.scratch.0.clear();
-        PackedCell::write(self.scratch, name, cell, context, writer);
-        self.replace_bytes(span);
+        PackedCell::write(self.scratch, split_field, cell, causal_context, writer);
+        self.splice_cell_section(span);
     }
 
     /// Makes `cell` the table's only cell, with a new writer entry whose bases are this cell's own counters. With the
     /// old bases, the cell's differences from them would grow with each increment of a counter, and so would its
     /// record.
     #[inline]
-    fn put_only(&mut self, name: &SplitField<'_>, cell: CellRef<'_>, context: Context<'_>) {
+    fn put_only_cell(
+        &mut self,
+        split_field: &SplitField<'_>,
+        cell: CellRef<'_>,
+        causal_context: CausalContext<'_>,
+    ) {
         let (mut out, writer) = (Packer(std::mem::take(self.bytes)), Writer::of(cell, 0));
-        out.0.truncate(self.start);
-        PackedCell::write(&mut out, name, cell, context, writer);
-        let cell_bytes = (out.0.len() - self.start) as u16;
+        out.0.truncate(self.cells_start);
+        PackedCell::write(&mut out, split_field, cell, causal_context, writer);
+        let cell_bytes = (out.0.len() - self.cells_start) as u16;
         writer.write(&mut out);
-        let writer_bytes = (out.0.len() - self.start) as u16 - cell_bytes;
+        let writer_bytes = (out.0.len() - self.cells_start) as u16 - cell_bytes;
         out.0.extend_from_slice(&directory_entry(0, cell));
         *self.bytes = out.0;
 
-        let (controls, live) =
-            (u8::from(!name.is_element()), u8::from(name.is_element() && cell.value.is_some()));
+        let (controls, live) = (
+            u8::from(!split_field.is_element()),
+            u8::from(split_field.is_element() && cell.value.is_some()),
+        );
         self.header = Header {
-            role: name.role,
-            controls,
-            count: 1,
-            live,
+            role: split_field.role,
+            control_count: controls,
+            cell_count: 1,
+            live_count: live,
             cell_bytes,
             writer_bytes,
             ..self.header
@@ -276,20 +293,22 @@ impl<'a> Editor<'a> {
 
     /// Removes the tombstone with this directory index.
     pub(in crate::protocol::store) fn remove(&mut self, index: usize) {
-        let (span, directory_entry) =
-            (self.record().bytes_of(index), self.entry_offset(index)..self.entry_offset(index + 1));
-        self.header.controls -= u8::from(index < self.header.controls.into());
-        self.header.count -= 1;
+        let (span, directory_entry) = (
+            self.record().cell_span(index),
+            self.directory_entry_offset(index)..self.directory_entry_offset(index + 1),
+        );
+        self.header.control_count -= u8::from(index < self.header.control_count.into());
+        self.header.cell_count -= 1;
         splice(self.bytes, directory_entry, &[]);
         self.scratch.0.clear();
-        self.replace_bytes(span);
+        self.splice_cell_section(span);
     }
 
-    /// Stores the hash sum, if the table has room for one; see `prepare_for`.
+    /// Stores the hash sum, if the table has room for one; see `add_hash_sum_if_needed`.
     #[inline]
-    pub(in crate::protocol::store) fn set_sum(&mut self, hash_sum: Fingerprint) {
+    pub(in crate::protocol::store) fn set_hash_sum(&mut self, hash_sum: Fingerprint) {
         if self.header.has_hash_sum {
-            self.bytes[self.start - size_of::<u128>()..self.start]
+            self.bytes[self.cells_start - size_of::<u128>()..self.cells_start]
                 .copy_from_slice(&hash_sum.0.to_le_bytes());
         }
     }
@@ -297,11 +316,12 @@ impl<'a> Editor<'a> {
     /// Adds the hash sum to a table that lacks it, before a cell of this role is added. A table that has nothing but a
     /// counter's cells omits the sum to save memory, and needs it from its first other cell on.
     #[inline]
-    pub(in crate::protocol::store) fn prepare_for(&mut self, role: Role) {
+    pub(in crate::protocol::store) fn add_hash_sum_if_needed(&mut self, role: Role) {
         if !self.header.has_hash_sum && role != Role::Count {
-            let hash_sum = self.record().compute_sum().0.to_le_bytes();
-            splice(self.bytes, self.start..self.start, &hash_sum);
-            (self.start, self.header.has_hash_sum) = (self.start + hash_sum.len(), true);
+            let hash_sum = self.record().compute_hash_sum().0.to_le_bytes();
+            splice(self.bytes, self.cells_start..self.cells_start, &hash_sum);
+            (self.cells_start, self.header.has_hash_sum) =
+                (self.cells_start + hash_sum.len(), true);
             self.write_header();
         }
     }
@@ -314,15 +334,17 @@ impl<'a> Editor<'a> {
 
     /// Returns the byte offset of a directory entry.
     #[inline]
-    fn entry_offset(&self, index: usize) -> usize {
+    fn directory_entry_offset(&self, index: usize) -> usize {
         let Header { cell_bytes, writer_bytes, .. } = self.header;
-        self.start + usize::from(cell_bytes + writer_bytes) + index * size_of::<DirectoryEntry>()
+        self.cells_start
+            + usize::from(cell_bytes + writer_bytes)
+            + index * size_of::<DirectoryEntry>()
     }
 
     /// Appends a writer entry for the origin of the cell `first`, with that cell's counters as its bases.
     fn add_writer(&mut self, first: CellRef<'_>) -> Writer {
         let (writer, end) =
-            (Writer::of(first, self.header.writer_bytes.into()), self.entry_offset(0));
+            (Writer::of(first, self.header.writer_bytes.into()), self.directory_entry_offset(0));
         self.scratch.0.clear();
         writer.write(self.scratch);
         splice(self.bytes, end..end, &self.scratch.0);
@@ -333,28 +355,32 @@ impl<'a> Editor<'a> {
     /// Replaces a byte range of the cells section by the scratch buffer, and corrects the directory's offsets of the
     /// cells after it.
     #[inline]
-    fn replace_bytes(&mut self, span: Range<usize>) {
+    fn splice_cell_section(&mut self, span: Range<usize>) {
         // If the range shrinks, `growth` wraps around, and the wrapping additions below subtract.
         let growth = self.scratch.0.len().wrapping_sub(span.len()) as u16;
         if growth != 0 && span.end < self.header.cell_bytes.into() {
-            let directory = self.entry_offset(0);
+            let directory = self.directory_entry_offset(0);
             for directory_entry in self.bytes[directory..].as_chunks_mut().0 {
                 // Only cells behind the range move. The offset's 15 bits cannot overflow into the `LIVE` bit.
-                let shift = growth * u16::from(offset(*directory_entry) > span.start);
+                let shift = growth * u16::from(cell_offset(*directory_entry) > span.start);
                 [directory_entry[0], directory_entry[1]] =
                     u16::from_le_bytes([directory_entry[0], directory_entry[1]])
                         .wrapping_add(shift)
                         .to_le_bytes();
             }
         }
-        splice(self.bytes, self.start + span.start..self.start + span.end, &self.scratch.0);
+        splice(
+            self.bytes,
+            self.cells_start + span.start..self.cells_start + span.end,
+            &self.scratch.0,
+        );
         self.header.cell_bytes = self.header.cell_bytes.wrapping_add(growth);
         self.write_header();
     }
 
     #[inline]
     fn write_header(&mut self) {
-        let end = self.start - self.header.sum_bytes();
+        let end = self.cells_start - self.header.hash_sum_bytes();
         self.bytes[end - Header::BYTES..end].copy_from_slice(&self.header.bytes());
     }
 }
@@ -362,35 +388,38 @@ impl<'a> Editor<'a> {
 impl Record<'_> {
     /// Returns a cell's byte range within the cells section.
     #[inline]
-    fn bytes_of(&self, index: usize) -> Range<usize> {
-        offset(self.directory[index])..self.cells.len() - self.item(index).bytes_after()
+    fn cell_span(&self, index: usize) -> Range<usize> {
+        cell_offset(self.directory[index])
+            ..self.cell_section.len() - self.cell_at(index).bytes_after()
     }
 
-    /// Returns the header as it will be after a cell is replaced or added. `found` is as in `Editor::put`.
+    /// Returns the header as it will be after a cell is replaced or added. `search_result` is as in `Editor::put`.
     #[inline]
     fn header_after(
         &self,
-        found: Result<usize, usize>,
-        name: &SplitField<'_>,
+        search_result: Result<usize, usize>,
+        split_field: &SplitField<'_>,
         will_be_live: bool,
     ) -> Header {
         let mut header = self.header;
-        header.count += u8::from(found.is_err());
-        if !name.is_element() {
-            header.controls += u8::from(found.is_err());
+        header.cell_count += u8::from(search_result.is_err());
+        if !split_field.is_element() {
+            header.control_count += u8::from(search_result.is_err());
             return header;
         }
-        let was_live = found.is_ok_and(|index| is_live(self.directory[index]));
+        let was_live = search_result.is_ok_and(|index| is_live(self.directory[index]));
         let live_change = i8::from(will_be_live) - i8::from(was_live);
-        (header.role, header.live) = (name.role, header.live.wrapping_add_signed(live_change));
-        if name.role == Role::Set && live_change != 0 {
+        (header.role, header.live_count) =
+            (split_field.role, header.live_count.wrapping_add_signed(live_change));
+        if split_field.role == Role::Set && live_change != 0 {
             // A set member has one cell for each origin that added it, and these cells are neighbours in the directory.
             // `duplicate_adds` counts the live ones beyond each member's first. It changes only if the member has
             // another live cell. `stem` is the member's name without the origin.
-            let (Ok(index) | Err(index)) = found;
-            let is_same_member = |entry: &&DirectoryEntry| self.element(**entry).stem == name.stem;
-            let before = self.directory[header.controls.into()..index].iter().rev();
-            let after = self.directory[index + usize::from(found.is_ok())..].iter();
+            let (Ok(index) | Err(index)) = search_result;
+            let is_same_member =
+                |entry: &&DirectoryEntry| self.element(**entry).stem == split_field.stem;
+            let before = self.directory[header.control_count.into()..index].iter().rev();
+            let after = self.directory[index + usize::from(search_result.is_ok())..].iter();
             let mut other_adds =
                 before.take_while(is_same_member).chain(after.take_while(is_same_member));
             if other_adds.any(|entry| is_live(*entry)) {

@@ -38,7 +38,7 @@ const CONTEXT: u8 = 1 << 7;
 
 /// A cell's causal context, in two parts. The first has the dots that its writer had seen. The second has the dots of
 /// further versions that lost to this one when they were merged at this replica.
-pub(in crate::protocol::store) type Context<'a> = [&'a Seen; 2];
+pub(in crate::protocol::store) type CausalContext<'a> = [&'a Seen; 2];
 
 /// A cell's field, split so that a record need not repeat its role or its owner. Methods and variables call it the
 /// cell's *name*.
@@ -50,7 +50,7 @@ pub(in crate::protocol::store) struct SplitField<'a> {
     /// The origin in the field of a count, a set member or a list element.
     owner: Option<Origin>,
     /// For a list element, its index among the elements of one push. Otherwise 0.
-    index: u32,
+    push_index: u32,
 }
 
 /// A partly decoded cell. The name and value are ready, and the rest is decoded on demand.
@@ -93,13 +93,13 @@ impl<'a> SplitField<'a> {
             }
             Role::Deadline | Role::EndMarker | Role::Other => (field, None, 0),
         };
-        Self { role, stem, owner, index }
+        Self { role, stem, owner, push_index: index }
     }
 
     /// Returns a name that sorts just before all cells of a set member. A member has one cell for each origin that has
     /// added it.
     pub(super) fn before_member(member: &'a [u8]) -> Self {
-        Self { role: Role::Set, stem: member, owner: None, index: 0 }
+        Self { role: Role::Set, stem: member, owner: None, push_index: 0 }
     }
 
     /// Whether the cell is a part of a collection or counter. The other cells apply to the key as a whole: the
@@ -131,7 +131,7 @@ impl<'a> SplitField<'a> {
     pub(in crate::protocol::store) fn list_position(&self) -> ListPosition {
         // The number is stored with its sign bit flipped, so that the bytes sort numerically.
         let number = self.stem.first_chunk().map_or(0, |it| i64::from_be_bytes(*it) ^ i64::MIN);
-        ListPosition { number, origin: self.owner.unwrap_or(Origin(0)), index: self.index }
+        ListPosition { number, origin: self.owner.unwrap_or(Origin(0)), index: self.push_index }
     }
 }
 
@@ -181,27 +181,27 @@ impl<'a> PackedCell<'a> {
     #[inline(always)]
     pub(super) fn write(
         out: &mut Packer,
-        name: &SplitField<'_>,
+        split_field: &SplitField<'_>,
         cell: CellRef<'_>,
-        context: Context<'_>,
+        causal_context: CausalContext<'_>,
         writer: Writer,
     ) {
         let value = cell.value.unwrap_or_default();
-        let owner = name.owner.filter(|it| *it != cell.stamp.origin);
+        let owner = split_field.owner.filter(|it| *it != cell.stamp.origin);
         let lamport_difference = encode_difference(writer.stamp.lamport.0, cell.stamp.lamport.0);
         let seq_difference = encode_difference(writer.seq, cell.seq);
-        let has_context = context.iter().any(|it| !it.entries().is_empty());
+        let has_causal_context = causal_context.iter().any(|it| !it.entries().is_empty());
         out.0.push(
             flag(LIVE, cell.value.is_some())
-                | flag(STEM, !name.stem.is_empty())
+                | flag(STEM, !split_field.stem.is_empty())
                 | flag(VALUE, !value.is_empty())
                 | flag(WRITER, writer.offset > 0)
                 | flag(OWNER, owner.is_some())
                 | flag(LAMPORT, lamport_difference > 0)
                 | flag(SEQ, seq_difference > 0)
-                | flag(CONTEXT, has_context),
+                | flag(CONTEXT, has_causal_context),
         );
-        for bytes in [name.stem, value] {
+        for bytes in [split_field.stem, value] {
             if !bytes.is_empty() {
                 out.string(bytes);
             }
@@ -212,16 +212,16 @@ impl<'a> PackedCell<'a> {
         if let Some(owner) = owner {
             out.0.extend_from_slice(&owner.0.to_le_bytes());
         }
-        if name.role == Role::List {
-            out.0.extend_from_slice(&name.index.to_le_bytes());
+        if split_field.role == Role::List {
+            out.0.extend_from_slice(&split_field.push_index.to_le_bytes());
         }
         for difference in [lamport_difference, seq_difference] {
             if difference > 0 {
                 out.number(difference);
             }
         }
-        if has_context {
-            context.into_iter().for_each(|it| out.seen(it));
+        if has_causal_context {
+            causal_context.into_iter().for_each(|it| out.seen(it));
         }
     }
 
@@ -231,14 +231,14 @@ impl<'a> PackedCell<'a> {
         // A set member's field has the member's length before the member, so shorter members sort first.
         let length = |stem: &[u8]| if other.role == Role::Set { stem.len() } else { 0 };
         (length(self.stem), self.stem).cmp(&(length(other.stem), other.stem)).then_with(|| {
-            let name = self.name();
-            (name.owner, name.index).cmp(&(other.owner, other.index))
+            let split_field = self.split_field();
+            (split_field.owner, split_field.push_index).cmp(&(other.owner, other.push_index))
         })
     }
 
     #[inline(always)]
-    pub(in crate::protocol::store) fn name(&self) -> SplitField<'a> {
-        self.read_name(&mut Unpacker::new(self.rest)).expect(INTACT).0
+    pub(in crate::protocol::store) fn split_field(&self) -> SplitField<'a> {
+        self.read_split_field(&mut Unpacker::new(self.rest)).expect(INTACT).0
     }
 
     #[inline(always)]
@@ -247,14 +247,14 @@ impl<'a> PackedCell<'a> {
     }
 
     #[inline]
-    pub(in crate::protocol::store) fn has_context(&self) -> bool {
+    pub(in crate::protocol::store) fn has_causal_context(&self) -> bool {
         self.flags & CONTEXT != 0
     }
 
     /// Decodes both parts of the cell's causal context.
     #[inline]
-    pub(in crate::protocol::store) fn context(&self) -> (Seen, Seen) {
-        if !self.has_context() {
+    pub(in crate::protocol::store) fn causal_context(&self) -> (Seen, Seen) {
+        if !self.has_causal_context() {
             return Default::default();
         }
         let rest = &mut Unpacker::new(self.rest);
@@ -267,7 +267,7 @@ impl<'a> PackedCell<'a> {
     pub(in crate::protocol::store) fn unpack(&self, neighbour: Option<&Cell>) -> Cell {
         let CellRef { stamp, seq, value } = self.as_cell_ref();
         let content = value.map_or(Content::Tombstone, Content::from);
-        Cell::with_context(neighbour, (stamp, seq), content, self.context())
+        Cell::with_causal_context(neighbour, (stamp, seq), content, self.causal_context())
     }
 
     /// Returns how many of the bytes that were passed to `new` follow this cell. The caller finds the cell's end from
@@ -276,7 +276,7 @@ impl<'a> PackedCell<'a> {
     pub(super) fn bytes_after(&self) -> usize {
         let rest = &mut Unpacker::new(self.rest);
         self.read_cell_ref(rest).expect(INTACT);
-        if self.has_context() {
+        if self.has_causal_context() {
             rest.seen().and(rest.seen()).expect(INTACT);
         }
         rest.rest().len()
@@ -290,24 +290,27 @@ impl<'a> PackedCell<'a> {
 
     /// Reads the writer's offset, the owner and the list index from `rest`. Returns the complete name, and that offset.
     #[inline(always)]
-    fn read_name(&self, rest: &mut Unpacker<'_>) -> Option<(SplitField<'a>, usize)> {
-        let writer = self.number_if(WRITER, rest)? as usize;
+    fn read_split_field(&self, rest: &mut Unpacker<'_>) -> Option<(SplitField<'a>, usize)> {
+        let writer_offset = self.number_if(WRITER, rest)? as usize;
         let owner = match self.role {
             _ if self.flags & OWNER != 0 => rest.origin(),
             // The owner is the writer, whose entry begins with its origin.
             Role::Count | Role::Set | Role::List => {
-                Unpacker::new(self.writers.get(writer..)?).origin()
+                Unpacker::new(self.writers.get(writer_offset..)?).origin()
             }
             _ => None,
         };
         let index = if self.role == Role::List { u32::from_le_bytes(rest.array()?) } else { 0 };
-        Some((SplitField { role: self.role, stem: self.stem, owner, index }, writer))
+        Some((
+            SplitField { role: self.role, stem: self.stem, owner, push_index: index },
+            writer_offset,
+        ))
     }
 
     /// Reads everything but the causal context from `rest`.
     #[inline(always)]
     fn read_cell_ref(&self, rest: &mut Unpacker<'_>) -> Option<CellRef<'a>> {
-        let (_, offset) = self.read_name(rest)?;
+        let (_, offset) = self.read_split_field(rest)?;
         let writer = Writer::read(offset, &mut Unpacker::new(self.writers.get(offset..)?))?;
         let lamport =
             Lamport(add_difference(writer.stamp.lamport.0, self.number_if(LAMPORT, rest)?));

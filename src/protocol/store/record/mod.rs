@@ -33,7 +33,7 @@ pub(super) use edit::{
 pub(super) use item::{PackedCell, SplitField};
 
 use super::entry::{Entry, Fields};
-use super::index::Slot;
+use super::index::KeyId;
 use super::version::CellRef;
 use super::{Fingerprint, hash_cell};
 use crate::protocol::model::cell::{Field, Key};
@@ -57,7 +57,7 @@ const ROLES_BY_INDEX: [Role; ROLES] = {
     [Deadline, EndMarker, Count, Hash, Set, List, Sorted, Other]
 };
 
-/// A directory entry: 15 bits for the cell's offset, one bit that says whether it is live, and the [`tag`] of its dot.
+/// A directory entry: 15 bits for the cell's offset, one bit that says whether it is live, and the [`dot_tag`] of its dot.
 type DirectoryEntry = [u8; 3];
 /// The bit of a directory entry's first two bytes that marks a live cell.
 const LIVE: u16 = 1 << 15;
@@ -73,7 +73,7 @@ pub(super) struct Record<'a> {
     pub(super) header: Header,
     /// The hash sum of the live cells, unless the record stores none.
     hash_sum: Option<&'a [u8; 16]>,
-    cells: &'a [u8],
+    cell_section: &'a [u8],
     writers: &'a [u8],
     directory: &'a [DirectoryEntry],
 }
@@ -90,11 +90,11 @@ pub(super) struct Header {
     /// out of the fingerprint.
     has_hash_sum: bool,
     /// How many cells are controls.
-    controls: u8,
+    control_count: u8,
     /// How many cells there are, controls and tombstones included.
-    count: u8,
+    cell_count: u8,
     /// How many elements are live.
-    pub(super) live: u8,
+    pub(super) live_count: u8,
     /// A set member has one cell for each origin that added it. This counts the live cells beyond each member's first.
     pub(super) duplicate_adds: u8,
     cell_bytes: u16,
@@ -110,13 +110,13 @@ pub(super) struct LiveElements<'r, 'a> {
 /// Returns the *tag* of a dot: a one-byte hash of its sequence number. Most cells of a record have different tags, so a
 /// search for a dot decodes few cells.
 #[inline]
-fn tag(seq: u64) -> u8 {
+fn dot_tag(seq: u64) -> u8 {
     (seq.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8
 }
 
 /// Returns the offset of an entry's cell within the cells section.
 #[inline]
-fn offset([low, high, _]: DirectoryEntry) -> usize {
+fn cell_offset([low, high, _]: DirectoryEntry) -> usize {
     (u16::from_le_bytes([low, high]) & !LIVE).into()
 }
 
@@ -131,7 +131,7 @@ impl Header {
 
     #[inline(always)]
     const fn read(bytes: [u8; Self::BYTES]) -> Self {
-        let [flags, controls, count, live, duplicate_adds, ..] = bytes;
+        let [flags, control_count, cell_count, live_count, duplicate_adds, ..] = bytes;
         let [.., cells_low, cells_high, writers_low, writers_high] = bytes;
         let (role, is_fold_candidate) =
             (ROLES_BY_INDEX[flags as usize % ROLES], flags & IS_FOLD_CANDIDATE != 0);
@@ -141,9 +141,9 @@ impl Header {
             role,
             is_fold_candidate,
             has_hash_sum: flags & HAS_HASH_SUM != 0,
-            controls,
-            count,
-            live,
+            control_count,
+            cell_count,
+            live_count,
             duplicate_adds,
             cell_bytes,
             writer_bytes,
@@ -158,12 +158,12 @@ impl Header {
             | self.role as u8;
         let [cells_low, cells_high] = self.cell_bytes.to_le_bytes();
         let [writers_low, writers_high] = self.writer_bytes.to_le_bytes();
-        let Self { controls, count, live, duplicate_adds, .. } = self;
+        let Self { control_count, cell_count, live_count, duplicate_adds, .. } = self;
         [
             flags,
-            controls,
-            count,
-            live,
+            control_count,
+            cell_count,
+            live_count,
             duplicate_adds,
             cells_low,
             cells_high,
@@ -173,7 +173,7 @@ impl Header {
     }
 
     #[inline]
-    fn sum_bytes(self) -> usize {
+    fn hash_sum_bytes(self) -> usize {
         usize::from(self.has_hash_sum) * size_of::<u128>()
     }
 }
@@ -186,7 +186,7 @@ impl<'a> RawRecord<'a> {
 
     /// The only cell, unless the record is a table.
     #[inline(always)]
-    pub(super) fn single(self) -> Option<PackedCell<'a>> {
+    pub(super) fn single_cell(self) -> Option<PackedCell<'a>> {
         let mut rest = Unpacker::new(self.0);
         let writer_bytes = rest.string().and(rest.byte()).filter(|it| it & IS_TABLE == 0)?;
         let (writer, cell) = rest.rest().split_at(writer_bytes.into());
@@ -195,9 +195,9 @@ impl<'a> RawRecord<'a> {
 
     /// Returns the only cell, if it is a *plain* string: one with an empty causal context.
     #[inline]
-    pub(super) fn plain(self) -> Option<CellRef<'a>> {
-        self.single()
-            .filter(|cell| cell.value.is_some() && !cell.has_context())
+    pub(super) fn plain_string(self) -> Option<CellRef<'a>> {
+        self.single_cell()
+            .filter(|cell| cell.value.is_some() && !cell.has_causal_context())
             .map(|cell| cell.as_cell_ref())
     }
 
@@ -208,12 +208,12 @@ impl<'a> RawRecord<'a> {
         let only_count = || {
             Some(self.open())
                 .filter(|record| record.len() == 1)
-                .map(|record| record.item(0))
+                .map(|record| record.cell_at(0))
                 .filter(|cell| cell.role == Role::Count)
         };
-        self.single()
+        self.single_cell()
             .or_else(only_count)
-            .filter(|cell| !cell.has_context())
+            .filter(|cell| !cell.has_causal_context())
             .map(|cell| cell.as_cell_ref().stamp.origin)
     }
 
@@ -225,17 +225,31 @@ impl<'a> RawRecord<'a> {
         let (key, rest) = (rest.string().expect(INTACT), rest.rest());
         if rest[0] & IS_TABLE == 0 {
             let (writers, cells) = rest[1..].split_at(rest[0].into());
-            let header = Header { controls: 1, count: 1, ..Header::EMPTY };
-            return Record { key, header, hash_sum: None, cells, writers, directory: &[[0; 3]] };
+            let header = Header { control_count: 1, cell_count: 1, ..Header::EMPTY };
+            return Record {
+                key,
+                header,
+                hash_sum: None,
+                cell_section: cells,
+                writers,
+                directory: &[[0; 3]],
+            };
         }
         let (header, rest) = rest.split_first_chunk().expect(INTACT);
         let header = Header::read(*header);
-        let (hash_sum, rest) = rest.split_at(header.sum_bytes());
+        let (hash_sum, rest) = rest.split_at(header.hash_sum_bytes());
         let (cells, rest) = rest.split_at(header.cell_bytes.into());
         let (writers, rest) = rest.split_at(header.writer_bytes.into());
         let (directory, _) =
-            rest[..size_of::<DirectoryEntry>() * usize::from(header.count)].as_chunks();
-        Record { key, header, hash_sum: hash_sum.first_chunk(), cells, writers, directory }
+            rest[..size_of::<DirectoryEntry>() * usize::from(header.cell_count)].as_chunks();
+        Record {
+            key,
+            header,
+            hash_sum: hash_sum.first_chunk(),
+            cell_section: cells,
+            writers,
+            directory,
+        }
     }
 }
 
@@ -252,51 +266,57 @@ impl<'a> Record<'a> {
         self.hash_sum.map(|it| Fingerprint(u128::from_le_bytes(*it)))
     }
 
-    fn compute_sum(&self) -> Fingerprint {
-        let hashes =
-            self.items().map(|it| hash_cell(self.key, &it.name().field(), it.as_cell_ref()));
+    fn compute_hash_sum(&self) -> Fingerprint {
+        let hashes = self
+            .iter_cells()
+            .map(|it| hash_cell(self.key, &it.split_field().field(), it.as_cell_ref()));
         Fingerprint(hashes.fold(0, u128::wrapping_add))
     }
 
     /// Returns the cell at this directory index.
     #[inline(always)]
-    pub(super) fn item(&self, index: usize) -> PackedCell<'a> {
-        let mut item = self.element(self.directory[index]);
-        if index < self.header.controls.into() {
+    pub(super) fn cell_at(&self, index: usize) -> PackedCell<'a> {
+        let mut cell = self.element(self.directory[index]);
+        if index < self.header.control_count.into() {
             // The header's role applies only to elements. A cell's `stem` is its name as the record stores it. For a
             // control that is the whole field, whose first byte gives the role.
-            item.role = Role::of(item.stem);
+            cell.role = Role::of(cell.stem);
         }
-        item
+        cell
     }
 
     /// Decodes the cell of a directory entry, as one with the elements' role.
     #[inline(always)]
     fn element(&self, entry: DirectoryEntry) -> PackedCell<'a> {
-        PackedCell::new(&self.cells[offset(entry)..], self.header.role, self.writers)
+        PackedCell::new(&self.cell_section[cell_offset(entry)..], self.header.role, self.writers)
     }
 
     /// All cells, with the controls first.
-    pub(super) fn items(&self) -> impl Iterator<Item = PackedCell<'a>> {
-        (0..self.len()).map(|index| self.item(index))
+    pub(super) fn iter_cells(&self) -> impl Iterator<Item = PackedCell<'a>> {
+        (0..self.len()).map(|index| self.cell_at(index))
     }
 
     #[inline]
     pub(super) fn controls(&self) -> impl Iterator<Item = PackedCell<'a>> {
-        (0..self.header.controls.into()).map(|index| self.item(index))
+        (0..self.header.control_count.into()).map(|index| self.cell_at(index))
     }
 
     /// Returns the first control cell of a role. Only end markers can occur several times. `Role::Other` selects the
     /// whole-key cell.
     #[inline]
     pub(super) fn control(&self, role: Role) -> Option<PackedCell<'a>> {
-        if self.header.controls == 0 { None } else { self.controls().find(|it| it.role == role) }
+        if self.header.control_count == 0 {
+            None
+        } else {
+            self.controls().find(|it| it.role == role)
+        }
     }
 
     /// Returns the directory indexes of the elements, or an empty range if their role is not `role`.
     #[inline]
     fn element_indexes(&self, role: Role) -> Range<usize> {
-        let first = if role == self.header.role { self.header.controls.into() } else { self.len() };
+        let first =
+            if role == self.header.role { self.header.control_count.into() } else { self.len() };
         first..self.len()
     }
 
@@ -315,16 +335,16 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the directory index of the cell with this name, or else the index at which to insert it.
-    pub(super) fn search(&self, name: &SplitField<'_>) -> Result<usize, usize> {
-        let Range { mut start, mut end } = if name.is_element() {
-            self.element_indexes(name.role)
+    pub(super) fn search(&self, split_field: &SplitField<'_>) -> Result<usize, usize> {
+        let Range { mut start, mut end } = if split_field.is_element() {
+            self.element_indexes(split_field.role)
         } else {
-            0..self.header.controls.into()
+            0..self.header.control_count.into()
         };
         while start < end {
             let middle = start.midpoint(end);
-            let bytes = &self.cells[offset(self.directory[middle])..];
-            match PackedCell::new(bytes, name.role, self.writers).compare(name) {
+            let bytes = &self.cell_section[cell_offset(self.directory[middle])..];
+            match PackedCell::new(bytes, split_field.role, self.writers).compare(split_field) {
                 std::cmp::Ordering::Less => start = middle + 1,
                 std::cmp::Ordering::Equal => return Ok(middle),
                 std::cmp::Ordering::Greater => end = middle,
@@ -334,7 +354,7 @@ impl<'a> Record<'a> {
     }
 
     /// Iterates over the live cells of a set member, one for each origin that added it.
-    pub(super) fn adds(&self, member: &[u8]) -> impl Iterator<Item = PackedCell<'a>> {
+    pub(super) fn live_adds(&self, member: &[u8]) -> impl Iterator<Item = PackedCell<'a>> {
         let (Ok(first) | Err(first)) = self.search(&SplitField::before_member(member));
         let rest = self.directory[first..].iter().map(|entry| self.element(*entry));
         rest.take_while(move |it| it.stem == member).filter(|it| it.value.is_some())
@@ -342,8 +362,8 @@ impl<'a> Record<'a> {
 
     /// Returns the directory index of the cell with this dot. It decodes only cells with the dot's tag.
     #[inline]
-    pub(super) fn position(&self, dot: Dot) -> Option<usize> {
-        let is_match = |index: &usize| self.item(*index).as_cell_ref().dot() == dot;
+    pub(super) fn index_of_dot(&self, dot: Dot) -> Option<usize> {
+        let is_match = |index: &usize| self.cell_at(*index).as_cell_ref().dot() == dot;
         // The record of a string or a deleted key stores no directory, and so no tag. A single cell needs no search
         // anyway.
         if self.len() == 1 {
@@ -351,39 +371,44 @@ impl<'a> Record<'a> {
         }
         // Search all bytes of the directory, and keep the hits that are a tag, the last byte of an entry.
         const ENTRY_BYTES: usize = size_of::<DirectoryEntry>();
-        memchr::memchr_iter(tag(dot.seq), self.directory.as_flattened())
+        memchr::memchr_iter(dot_tag(dot.seq), self.directory.as_flattened())
             .filter(|byte| byte % ENTRY_BYTES == ENTRY_BYTES - 1)
             .map(|byte| byte / ENTRY_BYTES)
             .find(is_match)
     }
 
-    pub(super) fn unpack(&self, slot: Slot) -> Entry {
-        self.unpack_only(slot, self.items())
+    pub(super) fn unpack(&self, key_id: KeyId) -> Entry {
+        self.unpack_only(key_id, self.iter_cells())
     }
 
     /// Unpacks only the cells that a new version of `field` competes with: the controls, and the stored version.
     pub(super) fn unpack_competitors(&self, field: &[u8]) -> Entry {
-        let name = SplitField::of(field);
-        let stored_version = self.search(&name).ok().filter(|_| name.is_element());
+        let split_field = SplitField::of(field);
+        let stored_version = self.search(&split_field).ok().filter(|_| split_field.is_element());
         self.unpack_only(
-            Slot(0),
-            self.controls().chain(stored_version.map(|index| self.item(index))),
+            KeyId(0),
+            self.controls().chain(stored_version.map(|index| self.cell_at(index))),
         )
     }
 
     /// Builds an unpacked entry from these cells of the record.
-    fn unpack_only(&self, slot: Slot, items: impl Iterator<Item = PackedCell<'a>>) -> Entry {
-        let mut entry = Entry::new(Key::from(self.key), slot);
+    fn unpack_only(
+        &self,
+        key_id: KeyId,
+        packed_cells: impl Iterator<Item = PackedCell<'a>>,
+    ) -> Entry {
+        let mut entry = Entry::new(Key::from(self.key), key_id);
         let mut cells_with_field: Vec<(Field, _)> = Vec::new();
-        for item in items {
-            let field = item.name().field();
+        for packed in packed_cells {
+            let field = packed.split_field().field();
             if field.is_whole_key() {
-                entry.whole = Some(item.unpack(None));
+                entry.whole_key_cell = Some(packed.unpack(None));
             } else {
                 // Pass the previous cell. If both have the same writer and causal context, they can keep those in one
                 // allocation.
-                let cell = item
-                    .unpack(cells_with_field.last().map(|(_, cell)| cell).or(entry.whole.as_ref()));
+                let cell = packed.unpack(
+                    cells_with_field.last().map(|(_, cell)| cell).or(entry.whole_key_cell.as_ref()),
+                );
                 cells_with_field.reserve_exact(self.len() - cells_with_field.len());
                 cells_with_field.push((field, cell));
             }
@@ -394,7 +419,7 @@ impl<'a> Record<'a> {
             cells_with_field.sort_by(|one, other| one.0.cmp(&other.0));
             let fields = entry.fields.insert(Box::new(Fields::sorted(cells_with_field)));
             (fields.hash_sum, fields.is_fold_candidate) = (
-                self.hash_sum().unwrap_or_else(|| self.compute_sum()),
+                self.hash_sum().unwrap_or_else(|| self.compute_hash_sum()),
                 self.header.is_fold_candidate,
             );
         }

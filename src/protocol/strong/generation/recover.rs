@@ -37,7 +37,7 @@ pub(crate) struct RecoveryPlan {
     /// The nodes that continue, this one included.
     pub(crate) survivors: Vec<NodeId>,
     /// The members and voters that are left behind.
-    pub(crate) lost: Vec<NodeId>,
+    pub(crate) left_behind: Vec<NodeId>,
 }
 
 /// Why a recovery does not start. Nothing was changed.
@@ -70,21 +70,21 @@ pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
 }
 
 impl Generations {
-    /// Plans a recovery that ends in the mode `to`. Without `to`, it ends in the mode of an interrupted recovery, or
-    /// else in `current`.
+    /// Plans a recovery that ends in the mode `requested_mode`. Without `requested_mode`, it ends in the mode of an interrupted recovery, or
+    /// else in `current_mode`.
     ///
     /// It is refused while the cluster still has a majority, unless `is_forced` is set, or this node takes over a
     /// recovery whose coordinator is gone.
     pub(crate) fn plan_recovery(
         &self,
         view: View<'_>,
-        to: Option<Mode>,
-        current: Mode,
+        requested_mode: Option<Mode>,
+        current_mode: Mode,
         is_forced: bool,
     ) -> Result<RecoveryPlan, RecoveryRefused> {
         let survivors: Vec<_> =
-            [view.state.config().node].into_iter().chain(self.peers(view)).collect();
-        let merging = view.hard_state.lineage.merging.as_ref();
+            [view.state.config().node].into_iter().chain(self.non_foreign_peers(view)).collect();
+        let recovery = view.hard_state.lineage.merging.as_ref();
         let lacks_handshake = |peer| !self.peers.contains_key(&peer);
         let serves_other_generation = |peer| {
             self.is_foreign(peer)
@@ -98,28 +98,36 @@ impl Generations {
             && view.gossip.peers().ids().any(serves_other_generation)
         {
             return Err(RecoveryRefused::Superseded);
-        } else if merging.is_some_and(|it| survivors.contains(&it.coordinator)) {
+        } else if recovery.is_some_and(|it| survivors.contains(&it.coordinator)) {
             return Err(RecoveryRefused::Underway);
-        } else if self.peers(view).any(|peer| lacks_handshake(peer) || can_resync_us(peer)) {
+        } else if self
+            .non_foreign_peers(view)
+            .any(|peer| lacks_handshake(peer) || can_resync_us(peer))
+        {
             return Err(RecoveryRefused::Syncing);
-        } else if merging.is_none() && !is_forced && self.has_working_majority(view) {
+        } else if recovery.is_none() && !is_forced && self.has_working_majority(view) {
             return Err(RecoveryRefused::HasQuorum);
         }
-        let mut lost = view.members_without(&survivors);
-        lost.extend(
+        let mut left_behind = view.members_without(&survivors);
+        left_behind.extend(
             view.hard_state.ledger.voter_set.values().filter(|node| !survivors.contains(node)),
         );
-        lost.sort_unstable();
-        lost.dedup();
-        let mode = to.or(merging.map(|it| it.mode)).unwrap_or(current);
-        Ok(RecoveryPlan { generation: view.generation().saturating_add(1), mode, survivors, lost })
+        left_behind.sort_unstable();
+        left_behind.dedup();
+        let mode = requested_mode.or(recovery.map(|it| it.mode)).unwrap_or(current_mode);
+        Ok(RecoveryPlan {
+            generation: view.generation().saturating_add(1),
+            mode,
+            survivors,
+            left_behind,
+        })
     }
 
     /// Whether a majority of the voters is reachable and able to vote. If the cluster has no voters yet, it counts the
     /// members instead.
     pub(crate) fn has_working_majority(&self, view: View<'_>) -> bool {
         let is_up = |node: NodeId| {
-            node == view.state.config().node || self.peers(view).any(|it| it == node)
+            node == view.state.config().node || self.non_foreign_peers(view).any(|it| it == node)
         };
         if !view.hard_state.has_group() {
             return view.tally(is_up).missing() == 0 && !view.hard_state.is_superseded();
@@ -127,17 +135,18 @@ impl Generations {
         // A voter that has lost its records is up, but cannot vote.
         let can_vote = |(voter, node): &(&Voter, &NodeId)| {
             let peer_state = self.peers.get(node);
-            let lost_votes =
-                [view.lost_vote(), peer_state.and_then(|peer_state| peer_state.lost_vote)];
-            is_up(**node) && !lost_votes.contains(&Some(**voter))
+            let lost_voter_ids =
+                [view.lost_voter_id(), peer_state.and_then(|peer_state| peer_state.lost_voter_id)];
+            is_up(**node) && !lost_voter_ids.contains(&Some(**voter))
         };
         let ledger = &view.hard_state.ledger;
         view.has_quorum() && ledger.voter_set.iter().filter(can_vote).count() >= ledger.majority()
     }
 
     /// Whether this node or a peer is still listed as a voter, but has lost that voter's consensus records.
-    pub(crate) fn knows_lost_votes(&self, view: View<'_>) -> bool {
-        let mut lost = self.peers.values().filter_map(|it| it.lost_vote).chain(view.lost_vote());
+    pub(crate) fn knows_lost_voter_ids(&self, view: View<'_>) -> bool {
+        let mut lost =
+            self.peers.values().filter_map(|it| it.lost_voter_id).chain(view.lost_voter_id());
         lost.any(|voter| view.hard_state.ledger.voter_set.contains_key(&voter))
     }
 
@@ -147,24 +156,24 @@ impl Generations {
         let latest_epoch =
             survivor_states.map(|peer_state| peer_state.epoch).fold(cx.state.epoch(), Epoch::max);
         // The ledger's target number of voters is 0 if the cluster has never had any.
-        let wanted = match cx.hard_state.ledger.wanted {
+        let voter_target = match cx.hard_state.ledger.wanted {
             0 => u32::try_from(cx.state.config().voters).unwrap_or(u32::MAX),
-            wanted => wanted,
+            voter_target => voter_target,
         };
         let (coordinator, survivors) = (cx.state.config().node, plan.survivors.clone());
-        let merging = Merging { coordinator, survivors, mode: plan.mode, wanted };
+        let recovery = Merging { coordinator, survivors, mode: plan.mode, wanted: voter_target };
         let old = &cx.hard_state.lineage.generation;
         let generation =
             old.recovered(cx.state.rng().u64(..), epoch_after(latest_epoch), cx.state.vector());
-        Lineage::new(generation, Some(merging))
+        Lineage::new(generation, Some(recovery))
     }
 
-    /// Step 1: drops the old log's ledger and enters the epoch of the new generation. `wanted` is the target number of
+    /// Step 1: drops the old log's ledger and enters the epoch of the new generation. `voter_target` is the target number of
     /// voters.
-    pub(crate) fn reset_ledger(&mut self, cx: &mut Context<'_>, wanted: u32) {
-        self.merging_since = None;
+    pub(crate) fn reset_ledger(&mut self, cx: &mut Context<'_>, voter_target: u32) {
+        self.fetching_since = None;
         cx.log.poll_now(cx.now);
-        let epoch = cx.hard_state.begin_generation(wanted);
+        let epoch = cx.hard_state.begin_generation(voter_target);
         cx.state.begin_epoch(epoch);
     }
 
@@ -174,11 +183,12 @@ impl Generations {
     /// It does not wait for a survivor that is resyncing. For one that has no link, or has not sent its version vector
     /// in a handshake, it waits at most `SURVIVOR_TIMEOUT`.
     pub(crate) fn merge_survivors(&mut self, cx: &mut Context<'_>) -> Option<Mode> {
-        let merging = cx.hard_state.lineage.merging.clone();
-        let merging = merging.filter(|it| it.coordinator == cx.state.config().node)?;
-        let since = *self.merging_since.get_or_insert(cx.now);
+        let recovery = cx.hard_state.lineage.merging.clone();
+        let recovery = recovery.filter(|it| it.coordinator == cx.state.config().node)?;
+        let since = *self.fetching_since.get_or_insert(cx.now);
         let (mut silent_survivors, mut survivors_ahead) = (Vec::new(), Vec::new());
-        for node in merging.survivors.iter().copied().filter(|node| *node != cx.state.config().node)
+        for node in
+            recovery.survivors.iter().copied().filter(|node| *node != cx.state.config().node)
         {
             let peer_state = cx.gossip.peers().live(node).and(self.peers.get(&node));
             match peer_state.and_then(|peer_state| peer_state.vector.as_ref()) {
@@ -197,7 +207,7 @@ impl Generations {
         let is_done = survivors_ahead.is_empty()
             && (silent_survivors.is_empty() || cx.now.since(since) >= SURVIVOR_TIMEOUT);
         cx.defer(FollowUp::Fetch(survivors_ahead));
-        is_done.then_some(merging.mode)
+        is_done.then_some(recovery.mode)
     }
 
     /// The members that step 3 retires: those that have no link, or are not in this generation.

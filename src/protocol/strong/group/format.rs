@@ -41,17 +41,17 @@ const PROPOSAL_WHOLE: u8 = 1;
 const APPLICATION_ENTRY: u8 = 0;
 
 /// The prefix of a decision record: magic, format version and kind.
-const DECIDED: &[u8] = b"QR\x01\x04";
+const DECISION_PREFIX: &[u8] = b"QR\x01\x04";
 
 /// The prefix of a record of proposals for an undecided slot.
-const RECORDED: &[u8] = b"QR\x01\x06";
+const PROPOSALS_PREFIX: &[u8] = b"QR\x01\x06";
 
 /// The prefix of the abridged decision record that release 0.1.0 wrote. It does not repeat the decided proposal, but
-/// refers to the one in the slot's earlier `RECORDED` record.
-const AS_RECORDED: &[u8] = b"QR\x01\xff";
+/// refers to the one in the slot's earlier `PROPOSALS_PREFIX` record.
+const ABRIDGED_PREFIX: &[u8] = b"QR\x01\xff";
 
-/// The offset of the first proposal in a [`RECORDED`] record: after the slot, the step and a tag.
-const PROPOSAL_OFFSET: usize = RECORDED.len() + SLOT_BYTES + STEP_BYTES + TAG_BYTES;
+/// The offset of the first proposal in a [`PROPOSALS_PREFIX`] record: after the slot, the step and a tag.
+const PROPOSAL_OFFSET: usize = PROPOSALS_PREFIX.len() + SLOT_BYTES + STEP_BYTES + TAG_BYTES;
 
 /// A proposal's priority and its proposer's key, which precede its batch.
 const PROPOSAL_HEAD_BYTES: usize = PRIORITY_BYTES + KEY_BYTES;
@@ -134,47 +134,53 @@ fn is_fast_path(request: &[u8]) -> bool {
 /// Whether all records are decisions. Losing one is safe: a majority has stored the proposal, so the voter learns the
 /// decision again. A sole voter decides the same value again.
 pub(super) fn are_decisions(records: &[Bytes]) -> bool {
-    records.iter().all(|record| record.starts_with(DECIDED))
+    records.iter().all(|record| record.starts_with(DECISION_PREFIX))
 }
 
 /// One past the highest slot in these records.
 pub(super) fn recorded_end_of(records: &[Bytes]) -> u64 {
-    let slot = |record: &Bytes| slot_of(record, DECIDED).or_else(|| slot_of(record, RECORDED));
+    let slot = |record: &Bytes| {
+        slot_of(record, DECISION_PREFIX).or_else(|| slot_of(record, PROPOSALS_PREFIX))
+    };
     records.iter().filter_map(slot).max().map_or(0, |slot| slot.saturating_add(1))
 }
 
 /// The slot that a record is about, if it is of this kind.
-fn slot_of(record: &[u8], kind: &[u8]) -> Option<u64> {
-    Some(u64::from_le_bytes(*record.strip_prefix(kind)?.first_chunk()?))
+fn slot_of(record: &[u8], prefix: &[u8]) -> Option<u64> {
+    Some(u64::from_le_bytes(*record.strip_prefix(prefix)?.first_chunk()?))
 }
 
 /// Concatenates the parts into a record, and appends its checksum.
 fn with_checksum(parts: &[&[u8]]) -> Bytes {
-    let checksum = parts.iter().fold(0, |sum, part| crc32c::crc32c_append(sum, part));
+    let checksum = parts.iter().fold(0, |crc, part| crc32c::crc32c_append(crc, part));
     [parts, &[&checksum.to_le_bytes()]].concat().concat().into()
 }
 
-/// Expands an [`AS_RECORDED`] record into a full decision, using the records `before` it. Any other record is returned
+/// Expands an [`ABRIDGED_PREFIX`] record into a full decision, using the records `earlier_records` it. Any other record is returned
 /// unchanged. So is one whose proposal is missing, and the library then rejects it.
-pub(super) fn unabridge(record: &Bytes, before: &[Bytes]) -> Bytes {
+pub(super) fn unabridge(record: &Bytes, earlier_records: &[Bytes]) -> Bytes {
     let full_decision = |slot: u64| {
-        Some(with_checksum(&[DECIDED, &slot.to_le_bytes(), proposal_recorded(slot, before)?]))
+        Some(with_checksum(&[
+            DECISION_PREFIX,
+            &slot.to_le_bytes(),
+            find_recorded_proposal(slot, earlier_records)?,
+        ]))
     };
-    slot_of(record, AS_RECORDED).and_then(full_decision).unwrap_or_else(|| record.clone())
+    slot_of(record, ABRIDGED_PREFIX).and_then(full_decision).unwrap_or_else(|| record.clone())
 }
 
 /// The proposal for `slot` in the last few records. If the slot's record has several proposals, the result is not a
 /// valid one.
-fn proposal_recorded(slot: u64, records: &[Bytes]) -> Option<&[u8]> {
+fn find_recorded_proposal(slot: u64, records: &[Bytes]) -> Option<&[u8]> {
     let mut last = records.iter().rev().take(LOOK_BACK_RECORDS);
-    let record = last.find(|record| slot_of(record, RECORDED) == Some(slot))?;
+    let record = last.find(|record| slot_of(record, PROPOSALS_PREFIX) == Some(slot))?;
     // The proposal ends before the tags of two other proposals and the checksum.
     record.get(PROPOSAL_OFFSET..record.len() - 2 * TAG_BYTES - CHECKSUM_BYTES)
 }
 
 /// The configurations in the library's encoded state: each voter set with its first slot, and with the primary first.
-pub(super) fn parse_configurations(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>> {
-    let mut rest = core;
+pub(super) fn parse_configurations(library_state: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>> {
+    let mut rest = library_state;
     let mut take = |count: usize| -> Option<&[u8]> {
         let (taken, after) = rest.split_at_checked(count)?;
         rest = after;
@@ -204,9 +210,10 @@ pub(super) fn parse_configurations(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>
 
 /// The slot that a record is about, and the entries that were proposed or decided for it.
 pub(super) fn entries_of(record: &[u8]) -> Option<(u64, Vec<&[u8]>)> {
-    let decided = slot_of(record, DECIDED).map(|slot| (slot, DECIDED.len() + SLOT_BYTES));
+    let decided =
+        slot_of(record, DECISION_PREFIX).map(|slot| (slot, DECISION_PREFIX.len() + SLOT_BYTES));
     let (slot, proposal_offset) =
-        decided.or_else(|| Some((slot_of(record, RECORDED)?, PROPOSAL_OFFSET)))?;
+        decided.or_else(|| Some((slot_of(record, PROPOSALS_PREFIX)?, PROPOSAL_OFFSET)))?;
     let batch = read_batch(&mut record.get(proposal_offset + PROPOSAL_HEAD_BYTES..)?)?;
     Some((slot, entries_in(batch).collect()))
 }
@@ -244,8 +251,8 @@ pub(crate) fn entries_in(batch: &[u8]) -> impl Iterator<Item = &[u8]> {
         // An entry has its key, a tag with its kind, its length and its payload.
         let is_application_entry =
             rest.split_off(..KEY_BYTES + TAG_BYTES)?.ends_with(&[APPLICATION_ENTRY]);
-        let bytes = read_count(&mut rest)?;
-        Some(is_application_entry.then_some(rest.split_off(..bytes)?))
+        let length = read_count(&mut rest)?;
+        Some(is_application_entry.then_some(rest.split_off(..length)?))
     });
     all.flatten()
 }
@@ -253,8 +260,8 @@ pub(crate) fn entries_in(batch: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// Takes a tag, a length and a batch of that length from `rest`, and returns the batch.
 fn read_batch<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     rest.split_off_first()?;
-    let bytes = read_count(rest)?;
-    rest.split_off(..bytes)
+    let length = read_count(rest)?;
+    rest.split_off(..length)
 }
 
 /// Takes a 32-bit count or length from `rest`.

@@ -18,7 +18,7 @@ use std::time::Duration;
 use crate::protocol::model::time::Time;
 
 /// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
-const RETRANSMIT: Duration = Duration::from_millis(250);
+const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The minimum *hedge* delay on a LAN: the time that a backup waits for the primary before it proposes by itself. It
 /// must be long enough that a brief stall of the primary's disk does not start a takeover.
@@ -47,7 +47,7 @@ const WAVES_BELOW: Duration = Duration::from_millis(50);
 
 /// A voter of a pipelined log may have `round_trip / SLOT_INTERVAL` entries undecided, such as 10 at a round trip of 30
 /// ms. Allowing more would only spread the same writes over more, smaller entries.
-const SLOT_INTERVAL: Duration = Duration::from_millis(3);
+const ENTRY_SPACING: Duration = Duration::from_millis(3);
 
 /// The smallest window of a pipelined log. A takeover must fill 72 slots (`log::takeover`), one window at a time, so it
 /// needs at most three windows.
@@ -64,12 +64,12 @@ pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_millis(150);
 /// The new set takes effect only at a later slot, and the primary proposes for all slots before that one. If the other
 /// voters' timers fired meanwhile, each of those voters would also propose for a whole window of slots, which floods a
 /// slow link.
-pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(300);
+pub(super) const VOTER_CHANGE_PAUSE: Duration = Duration::from_millis(300);
 
 /// The timer delay for each undecided slot after the first: with n undecided slots, a timer fires at least `(n - 1) *
 /// SLOT_TIME` late. One slot's messages take this long on a slow, shared medium. If the voters retried all slots of a
 /// full pipeline before those messages had passed, the slots would never finish.
-pub(super) const SLOT_TIME: Duration = Duration::from_millis(20);
+pub(super) const DELAY_PER_PENDING_SLOT: Duration = Duration::from_millis(20);
 
 /// The extra timer delay per byte of a proposal, if large-value transfers (`protocol::transfer`) have delivered the
 /// bytes in advance. A voter then only has to check and store them.
@@ -80,12 +80,12 @@ const SEND_TIME_PER_BYTE: Duration = Duration::from_nanos(400);
 
 /// The most that large proposals delay a timer. It is below the clients' timeout, because the primary may have died and
 /// must then be replaced.
-pub(super) const BUSY_MAX: Duration = Duration::from_secs(3);
+pub(super) const LARGE_PROPOSAL_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// Returns the extra timer delay after this voter has retried for `stalled_for` without any slot being decided. Without
 /// it, the retries of all voters and shards could saturate a slow medium by themselves.
 pub(super) fn backoff(stalled_for: Duration) -> Duration {
-    stalled_for.saturating_sub(RETRANSMIT).min(2 * RETRANSMIT)
+    stalled_for.saturating_sub(RETRANSMIT_INTERVAL).min(2 * RETRANSMIT_INTERVAL)
 }
 
 /// The most that congestion delays a timer, so that a dead primary is still replaced.
@@ -93,7 +93,7 @@ const CONGESTION_LAG_MAX: Duration = Duration::from_secs(1);
 
 /// How long a measurement of congestion stays valid, counted from when its request was sent. A reply that takes longer
 /// than this is ignored, because it indicates an outage rather than a queue.
-const CONGESTION_TIME: Duration = Duration::from_secs(2);
+const CONGESTION_SAMPLE_TTL: Duration = Duration::from_secs(2);
 
 /// Measures how long consensus messages wait in queues, so that the timers can lag by that too.
 ///
@@ -108,7 +108,7 @@ pub(super) struct Congestion {
     /// measurement.
     next_slot: u64,
     /// The slot that is being measured, and when it was first requested.
-    pending: Option<(u64, Time)>,
+    measured_request: Option<(u64, Time)>,
     /// The timer delay that the last measurement calls for, which is valid until `valid_until`. The part of the
     /// measured time above `HEDGE_MIN` counts as queueing, since a timer waits at least that long anyway. As in
     /// `Timing::lag`, that part is multiplied by `LAG_ROUND_TRIPS`, because a write takes several round trips. The
@@ -120,17 +120,17 @@ pub(super) struct Congestion {
 impl Congestion {
     pub(super) fn on_request(&mut self, now: Time, slot: u64) {
         if slot >= self.next_slot {
-            (self.next_slot, self.pending) = (slot.saturating_add(1), Some((slot, now)));
+            (self.next_slot, self.measured_request) = (slot.saturating_add(1), Some((slot, now)));
         }
     }
 
     pub(super) fn on_reply(&mut self, now: Time, slot: u64) {
         if let Some((_, requested_at)) =
-            self.pending.take_if(|(requested_slot, _)| *requested_slot == slot)
+            self.measured_request.take_if(|(requested_slot, _)| *requested_slot == slot)
         {
             let queue_delay = now.since(requested_at).saturating_sub(HEDGE_MIN);
             self.lag = (LAG_ROUND_TRIPS * queue_delay).min(CONGESTION_LAG_MAX);
-            self.valid_until = requested_at + CONGESTION_TIME;
+            self.valid_until = requested_at + CONGESTION_SAMPLE_TTL;
         }
     }
 
@@ -157,10 +157,10 @@ impl Timing {
         }
     }
 
-    /// Adjusts the timing for links that use large-value transfers. `delay` is the queueing delay that the transfers
+    /// Adjusts the timing for links that use large-value transfers. `queue_delay` is the queueing delay that the transfers
     /// have measured, and is added to the round trip.
-    pub(crate) fn with_transfers(self, delay: Duration) -> Self {
-        Self { round_trip: self.round_trip + delay, uses_transfers: true }
+    pub(crate) fn with_transfers(self, queue_delay: Duration) -> Self {
+        Self { round_trip: self.round_trip + queue_delay, uses_transfers: true }
     }
 
     /// How long the voters may be busy with a proposal of this size.
@@ -179,7 +179,7 @@ impl Timing {
     pub(super) fn configure(self, config: &mut quepaxa::Config) {
         let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         config.max_in_flight_slots = self.window_slots();
-        config.retransmit_interval = nanoseconds(RETRANSMIT);
+        config.retransmit_interval = nanoseconds(RETRANSMIT_INTERVAL);
         (config.hedge_min, config.hedge_max) = (nanoseconds(HEDGE_MIN), nanoseconds(HEDGE_MAX));
     }
 
@@ -188,12 +188,12 @@ impl Timing {
         4 * u64::from(self.window_slots())
     }
 
-    /// The library's window. In a pipelined log it has room for a takeover, even if `entries_in_flight` is low.
+    /// The library's window. In a pipelined log it has room for a takeover, even if `entries_in_flight_max` is low.
     pub(crate) fn window_slots(self) -> u32 {
         if self.round_trip < PIPELINE_FROM {
             1
         } else {
-            self.entries_in_flight().max(PIPELINE_SLOTS_MIN)
+            self.entries_in_flight_max().max(PIPELINE_SLOTS_MIN)
         }
     }
 
@@ -202,8 +202,8 @@ impl Timing {
     }
 
     /// The most small entries that one voter of a pipelined log may have undecided. Each takes a slot of its own.
-    pub(crate) fn entries_in_flight(self) -> u32 {
-        let slots = self.round_trip.div_duration_f32(SLOT_INTERVAL) as u32;
-        if self.round_trip < PIPELINE_FROM { 1 } else { slots.clamp(2, PIPELINE_SLOTS_MAX) }
+    pub(crate) fn entries_in_flight_max(self) -> u32 {
+        let entry_count = self.round_trip.div_duration_f32(ENTRY_SPACING) as u32;
+        if self.round_trip < PIPELINE_FROM { 1 } else { entry_count.clamp(2, PIPELINE_SLOTS_MAX) }
     }
 }

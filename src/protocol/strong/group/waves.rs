@@ -35,9 +35,9 @@ const BUNDLE_BYTES_MAX: usize = 8 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Waves {
     /// When the wave began.
-    began: Time,
+    began_at: Time,
     /// One past the wave's last slot.
-    end: u64,
+    end_slot: u64,
     /// The backups' messages with entries, which the library gets when the wave has ended.
     waiting: Vec<Bytes>,
 }
@@ -47,18 +47,18 @@ pub(super) struct Waves {
 pub(crate) struct Bundle;
 
 impl Waves {
-    /// Whether new entries must wait, because the current wave has undecided slots. `committed` is the number of
+    /// Whether new entries must wait, because the current wave has undecided slots. `decided_count` is the number of
     /// decided slots. Entries that arrive at the instant at which the wave begins still join it.
-    pub(super) fn blocks_new_entries(&self, now: Time, committed: u64) -> bool {
-        self.began < now && now < self.began + WAIT_MAX && committed < self.end
+    pub(super) fn blocks_new_entries(&self, now: Time, decided_count: u64) -> bool {
+        self.began_at < now && now < self.began_at + WAIT_MAX && decided_count < self.end_slot
     }
 
     /// Records that the primary has asked the voters to record `slot`. If the wave began at this instant, a new slot
     /// joins it. If the wave has ended, the slot begins the next one. In any other case nothing changes, as for a
     /// retransmission.
-    pub(super) fn record_slot(&mut self, now: Time, committed: u64, slot: u64) {
-        if slot >= self.end && !self.blocks_new_entries(now, committed) {
-            (self.began, self.end) = (now, slot + 1);
+    pub(super) fn record_slot(&mut self, now: Time, decided_count: u64, slot: u64) {
+        if slot >= self.end_slot && !self.blocks_new_entries(now, decided_count) {
+            (self.began_at, self.end_slot) = (now, slot + 1);
         }
     }
 

@@ -14,12 +14,12 @@ impl InputHandler<'_> {
     pub(super) fn dispatch(&mut self, requester: Requester, call: Call) {
         // Each of the next three functions either deals with the call, or gives it back. A call that passes all of them
         // runs locally.
-        // - `settle_expired_ticket` deals with a forwarded write whose strong epoch has just ended.
+        // - `resolve_expired_ticket` deals with a forwarded write whose strong epoch has just ended.
         // - `admit` turns the call away if it exceeds a limit, or if this node must hand it back to the peer that sent
         //   it.
         // - `enqueue` queues or refuses the call, unless the service state lets it run locally.
         let Some(call) =
-            self.with_requests(|requests, cx| requests.settle_expired_ticket(cx, requester, call))
+            self.with_requests(|requests, cx| requests.resolve_expired_ticket(cx, requester, call))
         else {
             return;
         };
@@ -30,7 +30,7 @@ impl InputHandler<'_> {
         {
             let outcome = match Task::decode(&call.operation) {
                 Ok(task) => {
-                    self.state.tick(self.now);
+                    self.state.advance_to_physical_time(self.now);
                     let now = self.now;
                     self.with_writer(|writer, output| {
                         writer.execute(now, &task, call.moment, output)
@@ -49,8 +49,8 @@ impl InputHandler<'_> {
         // Repeat, because an entry may be decided at once, as with a single voter. The writes that did not fit into it
         // can then be proposed right away.
         let mut queued = usize::MAX;
-        while self.requests.writes_queued() < queued {
-            queued = self.requests.writes_queued();
+        while self.requests.queued_write_count() < queued {
+            queued = self.requests.queued_write_count();
             self.propose_queued();
             self.advance_log();
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::InputHandler;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::strong::event::{Effect, Remote};
+use crate::protocol::strong::event::{Effect, Sender};
 use crate::protocol::strong::group::Bundle;
 use crate::protocol::strong::history::History;
 use crate::protocol::strong::log::ClockProbe;
@@ -21,7 +21,7 @@ impl InputHandler<'_> {
     /// Handles a member's message. Messages from another generation are ignored.
     pub(super) fn receive(
         &mut self,
-        remote @ Remote { peer, origin, epoch }: Remote,
+        remote @ Sender { peer, origin, epoch }: Sender,
         message: StrongMessage,
     ) {
         if !self.control.generations.shares_generation(self.view(), peer, epoch) {
@@ -92,7 +92,9 @@ impl InputHandler<'_> {
             // Once this member has sent one of the peer's requests back unexecuted, it sends back all later ones too,
             // to keep their order. With `anew` the peer says that it has noticed, so this member accepts its requests
             // again.
-            StrongMessage::Forward { calls, anew } if self.roster.is_incarnation(peer, origin) => {
+            StrongMessage::Forward { calls, anew }
+                if self.roster.is_current_origin(peer, origin) =>
+            {
                 if anew {
                     self.requests.stop_returning(peer);
                 }
@@ -118,8 +120,8 @@ impl InputHandler<'_> {
                     }
                 }
             }
-            // Any other message goes to `control`. `step` runs the closure with the context that `control` needs.
-            message => self.step(|control, cx| control.receive(cx, peer, message)),
+            // Any other message goes to `control`. `with_control` runs the closure with the context that `control` needs.
+            message => self.with_control(|control, cx| control.receive(cx, peer, message)),
         }
     }
 
@@ -130,7 +132,7 @@ impl InputHandler<'_> {
         if let Some(probe) = ClockProbe::decode(&bytes) {
             self.log.receive_clock_probe(self.state, self.hard_state, peer, probe, self.output);
         } else if let Some(report) = voters::CostReport::decode(&bytes) {
-            self.step(|control, cx| control.voters.primary.receive(cx, peer, report));
+            self.with_control(|control, cx| control.voters.primary.receive(cx, peer, report));
         } else if let Some(request) = CutoffRequest::decode(&bytes) {
             self.requests.terms.receive(request);
         } else if let Some(recall) = Recall::decode(&bytes) {
@@ -144,7 +146,7 @@ impl InputHandler<'_> {
     pub(super) fn send(&mut self, to: NodeId, message: StrongMessage) {
         if to == self.state.config().node {
             self.receive(
-                Remote { peer: to, origin: self.state.config().origin, epoch: self.state.epoch() },
+                Sender { peer: to, origin: self.state.config().origin, epoch: self.state.epoch() },
                 message,
             );
         } else {
@@ -156,7 +158,7 @@ impl InputHandler<'_> {
     /// member's, and adopts what is newer.
     pub(super) fn on_peer_ledger(
         &mut self,
-        Remote { peer, epoch, .. }: Remote,
+        Sender { peer, epoch, .. }: Sender,
         handshake: &Handshake,
     ) {
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
@@ -169,17 +171,17 @@ impl InputHandler<'_> {
                     .ledger
                     .iter()
                     .for_each(|ledger| self.requests.terms.adopt_cutoff(self.state, ledger));
-                self.step(|control, cx| {
+                self.with_control(|control, cx| {
                     control.voters.receive_group_info(cx, peer, epoch, *group_info, action)
                 })
             }
-            None => self.step(|_, cx| voters::adopt_epoch(cx, epoch)),
+            None => self.with_control(|_, cx| voters::adopt_epoch(cx, epoch)),
         }
         // `direct` means that the peer serves requests locally, so the cluster is in eventual mode.
         if handshake.direct {
             self.control.switch.confirm_mode();
         }
         // `start` tells, among other things, whether an operator has cancelled the cluster's start in strong mode.
-        self.step(|control, cx| control.switch.on_peer_start(cx, peer, handshake.start));
+        self.with_control(|control, cx| control.switch.on_peer_start(cx, peer, handshake.start));
     }
 }

@@ -2,7 +2,7 @@
 //! generation already.
 //!
 //! The node on which the operator runs the recovery is its *coordinator*, and the nodes that continue are the
-//! *survivors*. A recovery has three numbered steps (unrelated to the method `step`, which makes one call into
+//! *survivors*. A recovery has three numbered steps (unrelated to the method `with_control`, which makes one call into
 //! `Control`):
 //!
 //! 1. Each survivor leaves the old log and stops taking writes (`join_generation`, then `enter_generation`).
@@ -19,7 +19,7 @@ use crate::protocol::command::flush;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::strong::control::Control;
-use crate::protocol::strong::event::{Effect, RecoveryStep, Remote};
+use crate::protocol::strong::event::{Effect, RecoveryStep, Sender};
 use crate::protocol::strong::history::{GroupAction, History, Relation};
 use crate::protocol::strong::voters;
 use crate::protocol::wire::event::Distrust;
@@ -36,7 +36,7 @@ impl InputHandler<'_> {
     ///   other's.
     pub(super) fn on_peer_generation(
         &mut self,
-        Remote { peer, epoch, .. }: Remote,
+        Sender { peer, epoch, .. }: Sender,
         handshake: &Handshake,
     ) {
         // The peer's view of the voters and of its generation.
@@ -44,14 +44,14 @@ impl InputHandler<'_> {
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let (mut relation, superseded_by) =
             (ours.compare_generations(&theirs), ours.superseded_by(&theirs));
-        // `Join` means that this node must move to the peer's generation.
-        if relation == Relation::Join {
+        // `AdoptPeerGeneration` means that this node must move to the peer's generation.
+        if relation == Relation::AdoptPeerGeneration {
             let their_lineage =
                 group_info.map(|group_info| group_info.lineage.clone()).unwrap_or_default();
             self.join_generation(Lineage::new(their_lineage.generation, their_lineage.merging));
             relation = Relation::Same;
         } else if let Some(successor) = superseded_by.filter(|_| !self.hard_state.is_superseded()) {
-            self.hard_state.supersede(successor);
+            self.hard_state.mark_superseded(successor);
             self.announce_hard_state();
         }
         // Compare again, because this node's history may have just changed.
@@ -75,43 +75,46 @@ impl InputHandler<'_> {
             && group_info.is_some_and(|group_info| group_info.ledger.is_some())
         {
             // The peer already has this generation's log, and step 3 begins that log. So any recovery has finished.
-            self.step(Control::end_merging);
+            self.with_control(Control::end_recovery);
         }
-        self.step(|control, cx| {
+        self.with_control(|control, cx| {
             control.generations.on_handshake(cx, peer, epoch, handshake, relation)
         });
     }
 
     /// Moves this node to the generation in `lineage`. While the recovery that created that generation is still
-    /// running, `lineage.merging` describes it: its coordinator, its survivors, and the target number of voters
+    /// running, `lineage.recovery` describes it: its coordinator, its survivors, and the target number of voters
     /// (`wanted`). In that case this begins step 1: the node leaves the old log.
     pub(super) fn join_generation(&mut self, lineage: Lineage) {
-        self.step(|control, cx| control.generations.move_to_generation(cx, lineage));
-        let Some(merging) = self.hard_state.lineage.merging.clone() else {
+        self.with_control(|control, cx| control.generations.move_to_generation(cx, lineage));
+        let Some(recovery) = self.hard_state.lineage.merging.clone() else {
             return self.announce_hard_state();
         };
         self.output.append.begin_unit();
-        self.step(|control, cx| control.reset(cx, merging.wanted));
-        if merging.coordinator != self.state.config().node {
+        self.with_control(|control, cx| control.reset(cx, recovery.wanted));
+        if recovery.coordinator != self.state.config().node {
             return self.enter_generation();
         }
         // A damaged or resyncing node normally waits for a peer's full copy, but a coordinator may have no such peer
-        // left. `JoinAlone` therefore ends its resync with only its own data. A damaged coordinator first begins a
+        // left. `FinishResyncWithOwnData` therefore ends its resync with only its own data. A damaged coordinator first begins a
         // resync, so that there is one to end.
         if self.state.integrity().is_damaged() {
             self.effects.push(Effect::Resync(Distrust::Asked, None));
         }
-        self.effects.extend([Effect::JoinAlone, Effect::Resume(RecoveryStep::EnterGeneration)]);
+        self.effects.extend([
+            Effect::FinishResyncWithOwnData,
+            Effect::Resume(RecoveryStep::EnterGeneration),
+        ]);
     }
 
     /// Completes step 1: fences this node, so that it takes no writes until the new log begins, and enters the new
     /// generation's first epoch.
     pub(super) fn enter_generation(&mut self) {
-        let Lineage { generation, merging, .. } = self.hard_state.lineage.clone();
-        if let Some(merging) = merging {
+        let Lineage { generation, merging: recovery, .. } = self.hard_state.lineage.clone();
+        if let Some(recovery) = recovery {
             // The generation begins in an eventual epoch, and the odd epoch after it is strong.
             let next_strong_epoch = Epoch(generation.epoch.0 | 1);
-            self.step(|_, cx| cx.fence(next_strong_epoch, &merging.survivors));
+            self.with_control(|_, cx| cx.fence(next_strong_epoch, &recovery.survivors));
             self.enter_epoch();
         }
         self.announce_hard_state();
@@ -121,7 +124,8 @@ impl InputHandler<'_> {
     /// Step 2, at the coordinator: merges the survivors' data. Once that is done, it begins step 3 by retiring the
     /// members that did not survive.
     pub(super) fn poll_recovery(&mut self) {
-        let Some(mode) = self.step(|control, cx| control.generations.merge_survivors(cx)) else {
+        let Some(mode) = self.with_control(|control, cx| control.generations.merge_survivors(cx))
+        else {
             return;
         };
         self.output.append.begin_unit();
@@ -142,8 +146,8 @@ impl InputHandler<'_> {
 
     /// Completes step 3: begins the new log.
     pub(super) fn begin_recovered_log(&mut self, mode: Mode) {
-        self.step(Control::end_merging);
-        self.step(|_, cx| voters::begin_recovered_log(cx, mode));
+        self.with_control(Control::end_recovery);
+        self.with_control(|_, cx| voters::begin_recovered_log(cx, mode));
         self.output.append.end_unit();
     }
 

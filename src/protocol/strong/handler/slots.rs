@@ -16,7 +16,7 @@ use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::group::GroupOutput;
 use crate::protocol::strong::late;
 use crate::protocol::strong::log::decode_entry;
-use crate::protocol::strong::log::{Action, BaseStatus, Installed, Log};
+use crate::protocol::strong::log::{BaseStatus, DecodedCall, InstallResult, Log};
 use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Entry;
@@ -25,25 +25,25 @@ use crate::protocol::wire::strong_message::{Install, StrongEvent};
 
 impl InputHandler<'_> {
     /// Carries out the consensus library's actions until none is left. Then sends the replies that have become ready:
-    /// to writes whose TTL the voters' clocks had to confirm (`confirm_leases`), and to reads that waited for a quorum.
+    /// to writes whose TTL the voters' clocks had to confirm (`confirm_ttl_starts`), and to reads that waited for a quorum.
     pub(super) fn advance_log(&mut self) {
         if self.log.group().is_none() {
             return;
         }
         self.log.wake(self.state, self.gossip.peers(), self.hard_state, self.now, self.output);
-        let mut todo = VecDeque::new();
+        let mut pending_outputs = VecDeque::new();
         loop {
-            todo.extend(self.log.take_actions());
-            let Some(action) = todo.pop_front() else {
+            pending_outputs.extend(self.log.take_actions());
+            let Some(group_output) = pending_outputs.pop_front() else {
                 if self.start_more_log_work() {
                     continue;
                 }
                 return self.with_requests(|requests, cx| {
-                    requests.confirm_leases(cx);
+                    requests.confirm_ttl_starts(cx);
                     requests.try_finish_read_query(cx)
                 });
             };
-            self.carry_out(action, &mut todo);
+            self.handle_group_output(group_output, &mut pending_outputs);
         }
     }
 
@@ -68,20 +68,24 @@ impl InputHandler<'_> {
             && self.log.take_over(self.state, self.gossip.peers(), self.hard_state, self.now)
     }
 
-    /// Carries out one action of the consensus library, and queues any follow-up actions in `todo`.
-    pub(super) fn carry_out(&mut self, action: GroupOutput, todo: &mut VecDeque<GroupOutput>) {
+    /// Carries out one action of the consensus library, and queues any follow-up actions in `pending_outputs`.
+    pub(super) fn handle_group_output(
+        &mut self,
+        group_output: GroupOutput,
+        pending_outputs: &mut VecDeque<GroupOutput>,
+    ) {
         // A halted voter applies nothing more, but still stores and sends what the library has already produced.
         if self.log.halted().is_some()
-            && !matches!(action, GroupOutput::Persist(..) | GroupOutput::Send(..))
+            && !matches!(group_output, GroupOutput::Persist(..) | GroupOutput::Send(..))
         {
             return;
         }
-        match action {
+        match group_output {
             GroupOutput::Send(packet) => {
-                self.log.send(self.state, self.hard_state, self.now, packet, self.output)
+                self.log.send_packet(self.state, self.hard_state, self.now, packet, self.output)
             }
             GroupOutput::Persist(batch) => {
-                todo.extend(self.log.persist(self.state, self.now, batch, self.output));
+                pending_outputs.extend(self.log.persist(self.state, self.now, batch, self.output));
             }
             // A slot is decided. `commit` returns its entries if this voter can apply them now.
             GroupOutput::Commit { slot, entries } => {
@@ -114,8 +118,8 @@ impl InputHandler<'_> {
         else {
             return;
         };
-        for (entry, mut actions) in entries {
-            self.apply_entry(entry, &mut actions);
+        for (entry, mut decoded_calls) in entries {
+            self.apply_entry(entry, &mut decoded_calls);
             if !self.log.follows(self.hard_state) {
                 break;
             }
@@ -126,8 +130,8 @@ impl InputHandler<'_> {
         self.log.end_slot(self.state, self.hard_state, slot, self.output);
     }
 
-    /// Applies one log entry. If the entry contains calls (encoded requests), `actions` are those calls, decoded.
-    pub(super) fn apply_entry(&mut self, entry: Entry<'_>, actions: &mut [Action<'_>]) {
+    /// Applies one log entry. If the entry contains calls (encoded requests), `decoded_calls` are those calls, decoded.
+    pub(super) fn apply_entry(&mut self, entry: Entry<'_>, decoded_calls: &mut [DecodedCall<'_>]) {
         match entry {
             // A rewind sets the log's time back, because the members' clocks were set back.
             Entry::Rewind(rewind) => self.applier().apply_rewind(rewind),
@@ -138,7 +142,8 @@ impl InputHandler<'_> {
                 // `ttl_start` is `None` if the entry is void, for example because its epoch has ended. Of its own
                 // entry, a voter gets back the calls that were void or did not fit into the slot.
                 let ttl_start = applier.admit_entry(epoch, rewinds, header);
-                let mut unapplied = applier.apply_calls(by, number, ttl_start, calls, actions);
+                let mut unapplied =
+                    applier.apply_calls(by, number, ttl_start, calls, decoded_calls);
                 unapplied.retain(|(requester, _)| *requester != Requester::GivenUp);
                 if !unapplied.is_empty() {
                     // Submit them again, ahead of the writes that were queued after them.
@@ -159,8 +164,8 @@ impl InputHandler<'_> {
                     // because this voter may be removed before it sees it. So apply the entries here and now: the
                     // `Calls` arm finds them void, and submits their calls again.
                     for bytes in self.requests.certainly_undecided_entries() {
-                        if let Ok((entry, mut actions)) = decode_entry(&bytes) {
-                            self.apply_entry(entry, &mut actions);
+                        if let Ok((entry, mut decoded_calls)) = decode_entry(&bytes) {
+                            self.apply_entry(entry, &mut decoded_calls);
                         }
                     }
                 }
@@ -168,11 +173,11 @@ impl InputHandler<'_> {
             // Writes an orphan to the store. Only releases before 0.4.0 propose this entry.
             Entry::Adopt { stamp, dot, cell } => {
                 if Log::should_write_orphan(self.state, self.hard_state, stamp, dot, &cell) {
-                    self.applier().write_log([CellWrite { seen: Seen::default(), ..cell }]);
+                    self.applier().write_as_log([CellWrite { seen: Seen::default(), ..cell }]);
                 }
             }
             // `control` applies the other entries, such as those that prepare a switch or change the voters.
-            entry => self.step(|control, cx| control.apply(cx, entry)),
+            entry => self.with_control(|control, cx| control.apply(cx, entry)),
         }
     }
 
@@ -186,7 +191,7 @@ impl InputHandler<'_> {
         else {
             return;
         };
-        if base_status != BaseStatus::Held {
+        if base_status != BaseStatus::Present {
             self.log.stop_following(self.state, self.hard_state, self.output);
         }
         self.enter_epoch();
@@ -247,15 +252,14 @@ impl InputHandler<'_> {
         }
         // Add all of the sender's dots to this voter's vector. That includes the dots whose cells were overwritten, and
         // so were not sent.
-        self.state.hold(&captured.vector, self.output);
-        let installed =
-            self.log.install(self.state, self.hard_state, self.now, install, self.output);
+        self.state.merge_peer_vector(&captured.vector, self.output);
+        let result = self.log.install(self.state, self.hard_state, self.now, install, self.output);
         self.output.append.end_unit();
-        if installed == Installed::Diverged {
-            return self.effects.push(Effect::DiffersFrom(peer));
+        if result == InstallResult::Diverged {
+            return self.effects.push(Effect::DataDiffersFrom(peer));
         }
         self.gossip.forget_difference(peer);
-        if installed == Installed::Resumed {
+        if result == InstallResult::Resumed {
             self.resume_following();
         }
     }
@@ -274,15 +278,15 @@ impl InputHandler<'_> {
         self.advance_log();
     }
 
-    /// Handles a journal sync that has made the records up to the sync token `token` durable. Sends the messages, and
+    /// Handles a journal sync that has made the records up to the sync token `sync_token` durable. Sends the messages, and
     /// carries out the library's actions, that waited for it.
-    pub(super) fn on_durable(&mut self, token: u64) {
-        while let Some((to, message)) = self.log.take_synced_message(token) {
+    pub(super) fn on_durable(&mut self, sync_token: u64) {
+        while let Some((to, message)) = self.log.take_synced_message(sync_token) {
             self.send(to, message);
         }
-        let mut todo = VecDeque::from(self.log.on_durable(self.now, token));
-        while let Some(action) = todo.pop_front() {
-            self.carry_out(action, &mut todo);
+        let mut pending_outputs = VecDeque::from(self.log.on_durable(self.now, sync_token));
+        while let Some(group_output) = pending_outputs.pop_front() {
+            self.handle_group_output(group_output, &mut pending_outputs);
         }
     }
 
@@ -295,8 +299,8 @@ impl InputHandler<'_> {
             self.gossip.stop_sending();
         }
         self.log.enter_epoch(self.state, self.hard_state, self.output);
-        self.step(|control, cx| control.switch.end_epoch(cx));
-        self.step(|_, cx| late::resync_if_needed(cx));
+        self.with_control(|control, cx| control.switch.on_new_epoch(cx));
+        self.with_control(|_, cx| late::resync_if_needed(cx));
         self.gossip.drop_exchanges();
         self.gossip.give_up_repair();
         self.effects.push(Effect::HandshakeAll);

@@ -1,8 +1,8 @@
-//! Strong mode's background work: `settle` runs after every input or batch of requests, and `poll` runs on a timer
+//! Strong mode's background work: `after_input` runs after every input or batch of requests, and `poll` runs on a timer
 //! while any work is pending.
 //!
 //! Both only call the components in a fixed order, and each component decides whether it has anything to do.
-//! `self.step` calls a part of `Control` (the voter set, the mode switch, late writes or recovery) and then runs the
+//! `self.with_control` calls a part of `Control` (the voter set, the mode switch, late writes or recovery) and then runs the
 //! follow-up work that this part has queued. `self.with_requests` calls the part that handles clients' requests.
 
 use super::InputHandler;
@@ -17,7 +17,7 @@ use crate::protocol::wire::ledger::Call;
 impl InputHandler<'_> {
     /// Advances the log, and runs the delayed requests that need not wait any longer. Runs after every input or batch
     /// of requests.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn after_input(&mut self) {
         if self.log.halted().is_some() {
             // A halted replica only times out its requests in flight.
             self.time_out_requests();
@@ -27,22 +27,22 @@ impl InputHandler<'_> {
             }
             return;
         }
-        self.step(|_, cx| late::resync_if_needed(cx));
+        self.with_control(|_, cx| late::resync_if_needed(cx));
         // Start this voter's consensus replica if it is not running yet. `entropy` is the random seed from start-up.
-        let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
+        let entropy = self.view().launch().map(|launch| launch.entropy).unwrap_or_default();
         self.log.begin_voting(self.state, self.gossip.peers(), self.hard_state, self.now, entropy);
         // When a member goes down, the voters end its term, so that the log skips its unfinished writes. A voter that
         // has restarted got no `LinkDown` for the members that went down meanwhile. It therefore counts all members
         // without a link as down.
         if self.requests.terms.has_restarted() && self.log.group().is_some() {
-            let members = Vec::from_iter(self.roster.actives().map(|(node, _)| node));
+            let members = Vec::from_iter(self.roster.active_members().map(|(node, _)| node));
             self.with_requests(|requests, cx| requests.terms.mark_unlinked_as_down(cx, members));
         }
         // A large entry is first *staged*: sent to the voters ahead of its proposal. Propose those that have arrived.
         self.with_requests(|requests, cx| requests.propose_staged(cx));
         // Check whether another voter would be a better primary.
-        if self.control.voters.primary.is_due(self.now) {
-            self.step(|control, cx| control.voters.primary.review(cx));
+        if self.control.voters.primary.is_review_due(self.now) {
+            self.with_control(|control, cx| control.voters.primary.review(cx));
         }
         self.advance_log();
         // A voter that fetches many missed slots pauses gossip deltas meanwhile. Resume them once it has the slots.
@@ -53,7 +53,7 @@ impl InputHandler<'_> {
         self.control.switch.tick(self.now);
         // Send the next of this member's late writes through the log.
         if self.hard_state.has_late_writes
-            && let Some(batch) = self.step(|it, cx| it.late.advance(cx))
+            && let Some(batch) = self.with_control(|it, cx| it.late.advance(cx))
         {
             self.dispatch(Requester::Late, batch);
         }
@@ -68,7 +68,7 @@ impl InputHandler<'_> {
         if self.log.next_poll().is_some() {
             return;
         }
-        let has_peer = || self.control.generations.peers(self.view()).next().is_some();
+        let has_peer = || self.control.generations.non_foreign_peers(self.view()).next().is_some();
         if self.requests.needs_poll()
             || self.control.needs_poll(self.view())
             || self.startup.is_some_and(|startup| startup.is_starting(has_peer()))
@@ -87,21 +87,21 @@ impl InputHandler<'_> {
             self.log.become_sole_voter(self.state, self.gossip.peers(), self.hard_state, self.now);
         }
         // Adapt the log's timers to the current round trips, and sync the records that were appended without a sync.
-        self.log.retime(self.state, self.gossip.peers(), self.hard_state, self.now);
+        self.log.adapt_timing(self.state, self.gossip.peers(), self.hard_state, self.now);
         self.log.request_sync(self.state, self.output);
         self.time_out_requests();
         // Publish this node's `--consistency` flag in its roster entry, and request a switch if the flag has changed.
-        if self.step(|control, cx| control.switch.update_request(cx)) {
-            self.effects.push(Effect::DeclareFlag);
-            self.step(|control, cx| control.switch.request_switch(cx));
+        if self.with_control(|control, cx| control.switch.update_mode_request(cx)) {
+            self.effects.push(Effect::UpdateRosterEntry);
+            self.with_control(|control, cx| control.switch.request_switch(cx));
         }
         // Advance, in this order: the choice of the first voters, the recovery of a sole voter that has lost its vote,
         // a quorum-loss recovery, a mode switch, and this voter's fetching of the data that a switch needs.
-        self.step(|control, cx| control.voters.poll_bootstrap(cx));
-        self.step(|control, cx| control.voters.poll_voter_recovery(cx));
+        self.with_control(|control, cx| control.voters.poll_bootstrap(cx));
+        self.with_control(|control, cx| control.voters.poll_voter_recovery(cx));
         self.poll_recovery();
         self.poll_switch();
-        self.step(|control, cx| control.switch.poll_drain(cx));
+        self.with_control(|control, cx| control.switch.poll_drain(cx));
 
         // A state transfer skips the slots that this voter has missed, and with them the outcomes of its own entries in
         // those slots. Ask the other voters for those outcomes first (`Recall`), so that they arrive in time.
@@ -123,7 +123,7 @@ impl InputHandler<'_> {
         // Read the other voters' clocks while one of them seems to have been set.
         self.log.poll_readings(self.state, self.gossip.peers(), self.hard_state, self.output);
         self.with_requests(|requests, cx| requests.retry_read_query(cx));
-        self.step(|control, cx| control.voters.poll_voter_set(cx));
+        self.with_control(|control, cx| control.voters.poll_voter_set(cx));
         self.log.report_progress(
             self.state,
             self.gossip.peers(),
@@ -138,7 +138,7 @@ impl InputHandler<'_> {
         {
             // The log's time seems to be ahead of the voters' clocks, and may have to be set back. Confirm that with
             // fresh clock values: propose an empty call, after which each voter sends a progress report with its clock.
-            self.dispatch(Requester::Internal, Call::tick(clocks_time));
+            self.dispatch(Requester::Internal, Call::time_only(clocks_time));
         }
 
         // If the primary is down or silent, propose empty entries until the library replaces it.
@@ -151,11 +151,11 @@ impl InputHandler<'_> {
     /// Advances the switch requests and any running switch.
     pub(super) fn poll_switch(&mut self) {
         // If the cluster is to start in strong mode, request its first switch once enough members are linked.
-        self.step(|control, cx| control.switch.begin_strong(cx, &control.voters));
+        self.with_control(|control, cx| control.switch.request_first_switch(cx, &control.voters));
         let mut still_pending = Vec::new();
         for mut request in self.control.switch.take_requests() {
             let reaches_voters = status::reaches_voters(self.view(), self.service(), self.requests);
-            let outcome = self.step(|control, cx| {
+            let outcome = self.with_control(|control, cx| {
                 control.switch.advance_request(
                     cx,
                     &mut control.voters,
@@ -163,15 +163,16 @@ impl InputHandler<'_> {
                     reaches_voters,
                 )
             });
-            still_pending.extend(self.step(|_, cx| mode::answer_if_finished(cx, request, outcome)));
+            still_pending
+                .extend(self.with_control(|_, cx| mode::answer_if_finished(cx, request, outcome)));
         }
         self.control.switch.put_back(still_pending);
-        // If this voter drives the switch, it fences the members (`drive`), has the voters fetch all writes (`drain`)
-        // and proposes the strong epoch (`open`). Each of these needs this node's own reply to the one before, and a
-        // message to this node itself is delivered only when `step` returns. They are therefore three calls of `step`.
-        if let Some(members) = self.step(|control, cx| control.switch.drive(cx)) {
-            self.step(|control, cx| control.switch.drain(cx, &members));
-            self.step(|control, cx| control.switch.open(cx));
+        // If this voter drives the switch, it fences the members (`drive`), has the voters fetch all writes (`request_drains`)
+        // and proposes the strong epoch (`open_if_drained`). Each of these needs this node's own reply to the one before, and a
+        // message to this node itself is delivered only when `with_control` returns. They are therefore three calls of `with_control`.
+        if let Some(members) = self.with_control(|control, cx| control.switch.drive(cx)) {
+            self.with_control(|control, cx| control.switch.request_drains(cx, &members));
+            self.with_control(|control, cx| control.switch.open_if_drained(cx));
         }
     }
 }

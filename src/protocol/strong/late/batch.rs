@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::beyond_base;
+use super::dots_beyond_base;
 use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::model::cell::{CellWrite, Stamped, Write};
@@ -51,7 +51,7 @@ const WRITE_BYTES_MAX: usize = 4 << 20;
 pub(super) const WOULD_DELETE_PART_OF_STREAM: Answer = Answer::NilArray;
 
 /// The answer to a batch that the log cannot take now. The sender tries again after a pause.
-const NOT_NOW: Answer = Answer::Nil;
+const RETRY_LATER: Answer = Answer::Nil;
 
 /// Late writes with their own dots and stamps.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -73,12 +73,12 @@ pub(crate) struct LateBatch {
 impl LateBatch {
     /// Builds a batch of the oldest late writes by stamp, so that causes merge before their effects. Also returns the
     /// dots that stop being late once the batch has merged. Returns `None` if no late cell is left.
-    pub(super) fn oldest(
+    pub(super) fn of_oldest_writes(
         state: &Replicated,
         ledger: &Ledger,
         bytes_max: usize,
     ) -> Option<(Self, VersionVector)> {
-        let (store, late) = (state.store(), state.store().late()?);
+        let (store, late) = (state.store(), state.store().withheld_late_dots()?);
         let late_cells_of = |(origin, dots)| {
             store
                 .cells_by(origin, dots)
@@ -137,7 +137,7 @@ impl LateBatch {
     /// Completes the last batch by filling in `superseded` and `reserved`. This plays the part of the vector in a
     /// delta's last chunk.
     fn finish(&mut self, state: &Replicated, ledger: &Ledger) {
-        let (dots, mut stored) = (beyond_base(state, ledger), VersionVector::default());
+        let (dots, mut stored) = (dots_beyond_base(state, ledger), VersionVector::default());
         let cells = dots.iter().flat_map(|(origin, held)| state.store().cells_by(origin, held));
         for (stamp, dot, cell) in cells {
             stored.insert(dot);
@@ -152,7 +152,7 @@ impl LateBatch {
         // it must contain that origin's folded dots too.
         if let Some(fold) = state.fold() {
             vector.insert(fold.parameters.marker);
-            superseded.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
+            superseded.iter().for_each(|(origin, _)| vector.merge(&fold.listed_dots(origin)));
         }
         let with_horizon = false;
         self.superseded =
@@ -160,7 +160,7 @@ impl LateBatch {
     }
 
     /// Encodes the batch as a call for the log. It needs no random seed (`dice`).
-    pub(super) fn call(&self, wall: WallTime) -> Call {
+    pub(super) fn to_call(&self, wall: WallTime) -> Call {
         let mut operation = vec![TAG];
         msgpack::append(&mut operation, self);
         Call { in_order: true, ..Call::new(operation, Moment { wall, dice: 0 }) }
@@ -184,8 +184,8 @@ impl LateBatch {
         let are_late = cells().all(|(stamp, cell)| is_late(ledger, stamp, cell));
         // While a flush is running, it hides and deletes all keys that are older than it. Late writes have older
         // stamps, so they would be deleted too.
-        if !are_late || !ledger.merges_late_writes() || store.is_flushing() {
-            return Some(NOT_NOW);
+        if !are_late || !ledger.allows_late_writes() || store.is_flushing() {
+            return Some(RETRY_LATER);
         }
         cells()
             .any(|(stamp, cell)| deletes_part_of_stream(store, ledger.wall, stamp, cell))
@@ -195,7 +195,7 @@ impl LateBatch {
     /// Merges the writes as gossip would.
     pub(crate) fn merge(self, writer: &mut WritePath<'_>, output: &mut Output) {
         // First collect the tombstones that the sender has collected; see the module's documentation.
-        writer.state.forget_deletes(&self.writes, &self.seen, output);
+        writer.state.collect_tombstones_like_peer(&self.writes, &self.seen, output);
         writer.state.store_mut().set_merging_late(true);
         for write in self.writes {
             writer.state.raise_lamport(write.stamp.lamport);
@@ -210,7 +210,7 @@ impl LateBatch {
                 }
             }
             // Add the superseded dots to this voter's vector, so that no peer sends their cells again.
-            writer.state.hold(&vector, output);
+            writer.state.merge_peer_vector(&vector, output);
         }
     }
 }
@@ -230,6 +230,6 @@ pub(super) fn deletes_part_of_stream(
     stamp: Stamp,
     cell: &CellWrite,
 ) -> bool {
-    role::covers_older_cells(&cell.field)
+    role::supersedes_older_cells(&cell.field)
         && store.reader().read_key(&cell.key, wall, |it| it.has_stream_after(stamp))
 }

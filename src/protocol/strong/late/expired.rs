@@ -9,13 +9,13 @@
 
 use crate::protocol::lifecycle::backdate::backdate;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Write};
-use crate::protocol::model::fold::Context;
+use crate::protocol::model::fold::CausalContext;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::index::Slot;
+use crate::protocol::store::index::KeyId;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::write::WritePath;
@@ -28,15 +28,15 @@ use crate::protocol::write::WritePath;
 pub(crate) fn delete_expired(
     writer: &mut WritePath<'_>,
     ledger: &Ledger,
-    seen_by_peer: Context<'_>,
+    seen_by_peer: CausalContext<'_>,
     output: &mut Output,
 ) {
     let (state, store) = (&*writer.state, writer.state.store());
-    let Some(mut late_dots) = store.late().cloned() else { return };
-    // List all keys that have expired by now, from the earliest possible (deadline, slot). A `Slot` is a key's number
+    let Some(mut late_dots) = store.withheld_late_dots().cloned() else { return };
+    // List all keys that have expired by now, from the earliest possible (deadline, slot). A `KeyId` is a key's number
     // in the store.
-    let expired = store.expiring_from((0, Slot(0)), state.wall());
-    let mut keys: Vec<_> = expired.filter_map(|(_, slot)| store.key_at(slot)).collect();
+    let expired = store.expiring_from((0, KeyId(0)), state.wall());
+    let mut keys: Vec<_> = expired.filter_map(|(_, slot)| store.key_by_id(slot)).collect();
     keys.sort_unstable();
     let end_markers = keys
         .into_iter()
@@ -53,13 +53,13 @@ pub(crate) fn delete_expired(
 
 /// Returns the stamp of an expired key's last write, and an end marker for the key. Returns `None` if a live cell of
 /// the key is not late or is known to the peer. Also returns `None` if the marker could not be merged as a late write
-/// (`is_late`, `Ledger::can_merge`), for example because it is too large, or the key's last write is from a strong
+/// (`is_late`, `Ledger::can_merge_late_cell`), for example because it is too large, or the key's last write is from a strong
 /// epoch.
 fn end_marker_for(
     state: &Replicated,
     ledger: &Ledger,
     late_dots: &VersionVector,
-    seen_by_peer: Context<'_>,
+    seen_by_peer: CausalContext<'_>,
     key: Key,
 ) -> Option<(Stamp, CellWrite)> {
     let (store, now) = (state.store(), state.wall());
@@ -70,14 +70,16 @@ fn end_marker_for(
     {
         return None;
     }
-    let last_stamp = store.dots_at(&key).into_iter().filter_map(|dot| store.stamp(dot)).max()?;
+    let last_stamp =
+        store.dots_of_key(&key).into_iter().filter_map(|dot| store.stamp(dot)).max()?;
     let field = role::end_marker_field(
         store.reader().read_key(&key, now, |visible| visible.end_marker_time()),
     );
     let content = Content::Tombstone;
-    // Look up the dots that the marker supersedes. For a tombstone, `prepare_for` ignores the writer's origin.
-    let (key, superseded_dots) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
+    // Look up the dots that the marker supersedes. For a tombstone, `prepare_write_at` ignores the writer's origin.
+    let (key, superseded_dots) =
+        store.reader().prepare_write_at(&key, &field, &content, Origin(0), now);
     let marker = CellWrite { key, field, content, seen: superseded_dots };
-    (super::is_late(ledger, last_stamp, &marker) && ledger.can_merge(last_stamp, &marker))
+    (super::is_late(ledger, last_stamp, &marker) && ledger.can_merge_late_cell(last_stamp, &marker))
         .then_some((last_stamp, marker))
 }

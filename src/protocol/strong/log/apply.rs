@@ -6,7 +6,7 @@
 //!
 //! A voter *follows* the log while it applies each decided slot. Otherwise it buffers the slots until a state transfer.
 //!
-//! An `Entry::Calls` lists *calls*. Each is an encoded task of a client, or one of the other kinds of `Action`.
+//! An `Entry::Calls` lists *calls*. Each is an encoded task of a client, or one of the other kinds of `DecodedCall`.
 
 use std::iter::Peekable;
 
@@ -42,7 +42,7 @@ const SLOT_WRITES_BYTES_MAX: usize = 64 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BaseStatus {
     /// This voter has the base's dots, and the cells that the other voters agreed on.
-    Held,
+    Present,
     /// This voter lacks some of the base's dots, or its data is damaged or resyncing.
     Missing,
     /// The same dots as the other voters, but other cells.
@@ -50,21 +50,21 @@ pub(crate) enum BaseStatus {
 }
 
 /// A decoded call.
-pub(crate) enum Action<'a> {
+pub(crate) enum DecodedCall<'a> {
     /// A client's task.
-    Operate(Task<'a>),
+    Task(Task<'a>),
     /// Keys from a backup.
     Restore(RestoreBatch),
     /// Writes that missed the switch to strong mode.
-    Merge(LateBatch),
+    LateWrites(LateBatch),
 }
 
-impl Action<'_> {
+impl DecodedCall<'_> {
     /// Returns a copy of the call that is valid outside its entry. An entry stores a script's code only once, so this
     /// puts the code back in.
     pub(crate) fn standalone_call(&self, call: CallRef<'_>) -> Call {
         match self {
-            Self::Operate(task) if task.step.has_script() => {
+            Self::Task(task) if task.step.has_script() => {
                 CallRef { operation: &task.encode(task.context.is_full), ..call }.into()
             }
             _ => call.into(),
@@ -94,12 +94,12 @@ impl Log {
     ) -> Option<Vec<Bytes>> {
         self.batching.on_decided(now, slot);
         let next_slot = hard_state.ledger.slot;
-        if slot < next_slot && self.pending.is_empty() {
+        if slot < next_slot && self.pending_slots.is_empty() {
             // After a restart, the library delivers applied slots again. They must not apply twice.
             return None;
         }
         if !self.follows(hard_state) || slot != next_slot {
-            self.pending.push(slot, entries);
+            self.pending_slots.push(slot, entries);
             return None;
         }
         Some(entries)
@@ -114,12 +114,12 @@ impl Log {
     ) -> Option<(u64, Vec<Bytes>)> {
         while self.follows(hard_state) {
             let next_slot = hard_state.ledger.slot;
-            match self.pending.pop() {
+            match self.pending_slots.pop() {
                 None => break,
                 Some((slot, _)) if slot < next_slot => {}
                 Some((slot, entries)) if slot == next_slot => return Some((slot, entries)),
                 Some(gap) => {
-                    self.pending.put_back(gap);
+                    self.pending_slots.put_back(gap);
                     self.stop_following(state, hard_state, output);
                 }
             }
@@ -229,7 +229,7 @@ impl Log {
         } else if state.store().clients_fingerprint() != fingerprint {
             BaseStatus::Differs
         } else {
-            BaseStatus::Held
+            BaseStatus::Present
         };
         state.raise_lamport(lamport);
         let ledger = &mut hard_state.ledger;
@@ -278,8 +278,9 @@ impl Log {
             return false;
         };
         let replaces_whole_key = cell.field.is_whole_key() && !cell.key.is_reserved();
-        let is_orphan =
-            replaces_whole_key && !ledger.admits(stamp, dot) && stamp.epoch < strong_epoch.epoch;
+        let is_orphan = replaces_whole_key
+            && !ledger.is_on_time(stamp, dot)
+            && stamp.epoch < strong_epoch.epoch;
         let live = state.store().live_dots(&cell.key);
         let was_seen = |live_dot: &Dot| {
             live_dot.origin == dot.origin && live_dot.seq < dot.seq || cell.seen.contains(*live_dot)
@@ -298,11 +299,14 @@ impl Log {
         slot: u64,
         entries: &'a [Bytes],
         output: &mut Output,
-    ) -> Option<Vec<(Entry<'a>, Vec<Action<'a>>)>> {
+    ) -> Option<Vec<(Entry<'a>, Vec<DecodedCall<'a>>)>> {
         let entries: Vec<_> = match entries.iter().map(|bytes| decode_entry(bytes)).collect() {
             Ok(entries) => entries,
-            Err(what) => {
-                self.halt(state, &format!("slot {slot} of the replicated log has {what}"));
+            Err(unreadable_part) => {
+                self.halt(
+                    state,
+                    &format!("slot {slot} of the replicated log has {unreadable_part}"),
+                );
                 return None;
             }
         };
@@ -382,26 +386,26 @@ impl Log {
 }
 
 /// Decodes an entry and its calls. The error names the unreadable part.
-pub(crate) fn decode_entry(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
+pub(crate) fn decode_entry(bytes: &[u8]) -> Result<(Entry<'_>, Vec<DecodedCall<'_>>), String> {
     let entry = Entry::decode(bytes).ok_or("an entry that this version cannot decode")?;
     let calls = if let Entry::Calls { calls, .. } = &entry { &calls[..] } else { &[] };
     // Only the first call of a script in an entry carries its code.
     let mut code = SharedCode::default();
-    let actions = calls.iter().map(|call| {
+    let decoded_calls = calls.iter().map(|call| {
         if let Some(batch) = RestoreBatch::decode(call.operation) {
-            return Ok(Action::Restore(batch));
+            return Ok(DecodedCall::Restore(batch));
         }
         if let Some(batch) = LateBatch::decode(call.operation) {
-            return Ok(Action::Merge(batch));
+            return Ok(DecodedCall::LateWrites(batch));
         }
         let mut task = Task::decode(call.operation)
             .map_err(|error| format!("an operation that this version cannot decode ({error})"))?;
         if code.restore(&mut task) {
-            Ok(Action::Operate(task))
+            Ok(DecodedCall::Task(task))
         } else {
             Err("a call of a script without its code".to_owned())
         }
     });
-    let actions = actions.collect::<Result<_, _>>()?;
-    Ok((entry, actions))
+    let decoded_calls = decoded_calls.collect::<Result<_, _>>()?;
+    Ok((entry, decoded_calls))
 }

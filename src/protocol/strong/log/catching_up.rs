@@ -36,7 +36,7 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
-use crate::protocol::strong::event::Remote;
+use crate::protocol::strong::event::Sender;
 use crate::protocol::strong::{POLL_INTERVAL, StrongEvent, StrongMessage};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::ExchangeId;
@@ -53,7 +53,7 @@ const STATE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a state transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Installed {
+pub(crate) enum InstallResult {
     /// This voter follows the log again.
     Resumed,
     /// This voter and the donor have the same dots, but different data.
@@ -64,11 +64,11 @@ pub(crate) enum Installed {
 
 /// The timers of a voter that waits for a state transfer.
 #[derive(Debug, Default)]
-pub(super) struct CatchUp {
+pub(super) struct StateTransferWait {
     /// When this voter last requested a state transfer.
     pub(super) requested_at: Option<Time>,
     /// Since when this voter has needed a state transfer.
-    pub(super) lags_since: Option<Time>,
+    pub(super) waiting_since: Option<Time>,
 }
 
 impl Log {
@@ -105,9 +105,9 @@ impl Log {
         let refused_origin =
             Self::origin(hard_state).filter(|_| Self::takes_writes_from_log_only(hard_state));
         let refuses_late = hard_state.is_strong_mode()
-            && (refused_origin.is_some() || !ledger.merges_late_writes());
+            && (refused_origin.is_some() || !ledger.allows_late_writes());
         let is_late = |write: &Write| {
-            !ledger.admits(write.stamp, write.last_dot())
+            !ledger.is_on_time(write.stamp, write.last_dot())
                 && write.cells.iter().any(|cell| !cell.key.is_reserved())
         };
         let is_refused = |write: &mut Write| {
@@ -121,7 +121,7 @@ impl Log {
         refused
     }
 
-    /// Returns the dots that this replica must get from the log, before it may merge the vector (`theirs`) that ends a
+    /// Returns the dots that this replica must get from the log, before it may merge the vector (`peer_vector`) that ends a
     /// peer's delta.
     ///
     /// Suppose that this voter follows the log and has applied its dots up to 7, while the peer has them up to 9.
@@ -130,7 +130,7 @@ impl Log {
     pub(crate) fn log_dots_to_await(
         state: &Replicated,
         hard_state: &HardState,
-        theirs: &VersionVector,
+        peer_vector: &VersionVector,
     ) -> VersionVector {
         let mut log_dots = VersionVector::default();
         if let Some(log_origin) =
@@ -138,8 +138,8 @@ impl Log {
         {
             let last_seq =
                 |vector: &VersionVector| vector.origin(log_origin).map_or(0, |dots| dots.last());
-            if last_seq(theirs) > last_seq(state.vector()) {
-                log_dots.insert_all(log_origin, 1, last_seq(theirs));
+            if last_seq(peer_vector) > last_seq(state.vector()) {
+                log_dots.insert_all(log_origin, 1, last_seq(peer_vector));
             }
         }
         log_dots
@@ -159,11 +159,12 @@ impl Log {
         // A voter that was removed from the voter set must not resume. It gets no more slots, and would wrongly
         // consider itself up to date.
         let is_voter_in = hard_state.is_voter_in(&hard_state.ledger);
-        let matches_ledger_slot =
-            !hard_state.following && self.matches_ledger_slot(state, hard_state);
-        let Some(Voting { catch_up, .. }) = self.role.voting_mut() else { return false };
+        let can_resume_alone = !hard_state.following && self.can_resume_alone(state, hard_state);
+        let Some(Voting { state_transfer: catch_up, .. }) = self.role.voting_mut() else {
+            return false;
+        };
         if hard_state.following || needs_resync || !is_voter_in {
-            catch_up.lags_since = None;
+            catch_up.waiting_since = None;
             return false;
         }
         // The sole voter of a log that has not begun has nobody to ask.
@@ -171,11 +172,11 @@ impl Log {
         if is_log_empty && is_only_voter(state, hard_state) {
             return false;
         }
-        let lags_since = *catch_up.lags_since.get_or_insert(now);
+        let waiting_since = *catch_up.waiting_since.get_or_insert(now);
         // On slow links, allow for two more round trips.
         let timeout = STATE_TRANSFER_TIMEOUT + gossip.peers().slack.times(2, now);
-        if now.since(lags_since) >= timeout && matches_ledger_slot {
-            catch_up.lags_since = None;
+        if now.since(waiting_since) >= timeout && can_resume_alone {
+            catch_up.waiting_since = None;
             self.follow_again(state, hard_state, output);
             return true;
         }
@@ -188,7 +189,7 @@ impl Log {
                 gossip
                     .peers()
                     .live(*node)
-                    .is_some_and(|link| link.accepts_writes && !link.withholds)
+                    .is_some_and(|link| link.accepts_writes && !link.withholds_data)
             })
             .collect();
         let Some(donor) = state.rng().choice(donors) else { return false };
@@ -206,8 +207,8 @@ impl Log {
         // A gossip round with the donor fetches the missing cells, and a state transfer would send them a second time.
         // So while cells are missing, delay the request: for the first half of the timeout, and for as long as a delta
         // is arriving.
-        let is_fetching = gossip.progress().is_some() || now.since(lags_since) < timeout / 2;
-        if !is_fetching || gossip.missing_dots(state) == 0 {
+        let is_fetching = gossip.progress().is_some() || now.since(waiting_since) < timeout / 2;
+        if !is_fetching || gossip.missing_dot_count(state) == 0 {
             let held = Digest(state.vector().to_send());
             self.send_message(state, donor, StrongMessage::Catch { held }, output);
         }
@@ -216,9 +217,9 @@ impl Log {
 
     /// Whether this voter could resume from its own state. It must have exactly the writes of the slots that its ledger
     /// counts as applied, and must still be able to get the next slot.
-    fn matches_ledger_slot(&self, state: &Replicated, hard_state: &HardState) -> bool {
+    fn can_resume_alone(&self, state: &Replicated, hard_state: &HardState) -> bool {
         let Ledger { opened: strong_epoch, slot, .. } = &hard_state.ledger;
-        let holds_exactly_the_logs_writes = strong_epoch.as_ref().is_none_or(|strong_epoch| {
+        let has_exactly_the_logs_writes = strong_epoch.as_ref().is_none_or(|strong_epoch| {
             let log_dots = state.vector().origin(strong_epoch.origin);
             let (last_without_gap, last) =
                 log_dots.map_or((0, 0), |dots| (dots.dense(), dots.last()));
@@ -234,14 +235,14 @@ impl Log {
         // the library already counts it as a voter (`is_needed`), or has delivered all slots up to the ledger's.
         let is_library_current =
             self.group().is_some_and(|group| group.is_needed() || group.slots_delivered() >= *slot);
-        holds_exactly_the_logs_writes && is_library_current && self.can_resume_at(*slot)
+        has_exactly_the_logs_writes && is_library_current && self.can_resume_at(*slot)
     }
 
-    /// Whether this voter can still get the entries of `slot`: they are buffered in `pending`, or the library has yet
+    /// Whether this voter can still get the entries of `slot`: they are buffered in `pending_slots`, or the library has yet
     /// to deliver them.
     fn can_resume_at(&self, slot: u64) -> bool {
         let slots_delivered = self.group().map(|group| group.slots_delivered());
-        let next = self.pending.first_from(slot);
+        let next = self.pending_slots.first_from(slot);
         slots_delivered.is_some_and(|slots_delivered| slots_delivered <= slot) || next == Some(slot)
     }
 
@@ -266,7 +267,7 @@ impl Log {
         state: &mut Replicated,
         peers: &Peers,
         hard_state: &HardState,
-        Remote { peer, epoch, .. }: Remote,
+        Sender { peer, epoch, .. }: Sender,
         requester_vector: &VersionVector,
         output: &mut Output,
     ) {
@@ -275,7 +276,7 @@ impl Log {
         if !self.follows(hard_state)
             || !sends_writes_to_peer
             || epoch != ledger.epoch
-            || !self.pending.is_empty()
+            || !self.pending_slots.is_empty()
         {
             return;
         }
@@ -312,32 +313,33 @@ impl Log {
         let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
         let fingerprint =
             self.applied_state(state, hard_state).map(|(_, _, fingerprint)| fingerprint);
-        let install = Install { ledger: ledger.clone(), core: group.core(), chunk, fingerprint };
+        let install =
+            Install { ledger: ledger.clone(), core: group.core_state(), chunk, fingerprint };
         self.send_message(state, peer, StrongMessage::Install(Box::new(install)), output);
     }
 
-    /// Whether this voter needs a state transfer, and can resume from the one whose donor has this `epoch`, `ledger`
-    /// and version vector (`theirs`).
+    /// Whether this voter needs a state transfer, and can resume from the one whose donor has this `donor_epoch`, `donor_ledger`
+    /// and version vector (`donor_vector`).
     pub(crate) fn accepts_install(
         &self,
         state: &Replicated,
         hard_state: &HardState,
-        epoch: Epoch,
-        ledger: &Ledger,
-        theirs: &VersionVector,
+        donor_epoch: Epoch,
+        donor_ledger: &Ledger,
+        donor_vector: &VersionVector,
     ) -> bool {
         if self.group().is_none()
             || hard_state.following
             || hard_state.left_out
             || !state.may(Duty::Consensus)
-            || epoch != hard_state.ledger.epoch
-            || ledger.epoch != epoch
-            || ledger.slot < hard_state.ledger.slot
-            || !hard_state.is_voter_in(ledger)
+            || donor_epoch != hard_state.ledger.epoch
+            || donor_ledger.epoch != donor_epoch
+            || donor_ledger.slot < hard_state.ledger.slot
+            || !hard_state.is_voter_in(donor_ledger)
         {
             return false;
         }
-        let is_ahead_of_donor = ledger.opened.as_ref().is_some_and(|strong_epoch| {
+        let is_ahead_of_donor = donor_ledger.opened.as_ref().is_some_and(|strong_epoch| {
             state
                 .vector()
                 .origin(strong_epoch.origin)
@@ -345,10 +347,10 @@ impl Log {
         });
         // Gossip may already have brought this voter late writes that the donor's log merges only in a later slot. This
         // voter's data would then differ from the donor's at the same slot.
-        let extra_dots = state.vector().without(theirs);
+        let extra_dots = state.vector().without(donor_vector);
         let has_extra_writes = hard_state.is_strong_mode()
             && state.store().cells_among(&extra_dots).any(|(_, cell)| !cell.key.is_reserved());
-        !is_ahead_of_donor && !has_extra_writes && self.can_resume_at(ledger.slot)
+        !is_ahead_of_donor && !has_extra_writes && self.can_resume_at(donor_ledger.slot)
     }
 
     /// Adopts the donor's ledger and consensus state. The caller must have merged the donor's cells.
@@ -359,26 +361,26 @@ impl Log {
         now: Time,
         Install { ledger, core, fingerprint, .. }: Install,
         output: &mut Output,
-    ) -> Installed {
+    ) -> InstallResult {
         let own_fingerprint = state.store().clients_fingerprint_at(ledger.wall);
         if fingerprint.is_some_and(|theirs| theirs != own_fingerprint) {
             // The two voters have diverged. Restart the timeout, so that this one does not resume from suspect data.
             if let Some(voting) = self.role.voting_mut() {
-                voting.catch_up.lags_since = None;
+                voting.state_transfer.waiting_since = None;
             }
-            return Installed::Diverged;
+            return InstallResult::Diverged;
         }
         let is_complete = ledger.opened.as_ref().is_none_or(|strong_epoch| {
             state.vector().origin(strong_epoch.origin).map_or(0, |dots| dots.dense())
                 == strong_epoch.count
         });
         let group = self.role.group_mut().filter(|_| is_complete);
-        if group.is_none_or(|group| group.install(now, ledger.slot, core).is_err()) {
-            return Installed::Refused;
+        if group.is_none_or(|group| group.install_core_state(now, ledger.slot, core).is_err()) {
+            return InstallResult::Refused;
         }
         hard_state.ledger = ledger;
         self.follow_again(state, hard_state, output);
-        Installed::Resumed
+        InstallResult::Resumed
     }
 
     /// Moves the replica into the epoch that the ledger names, and emits the event for it.

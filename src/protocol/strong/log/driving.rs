@@ -40,7 +40,7 @@ impl Log {
     }
 
     /// Adapts the log's timers to the links to the other voters.
-    pub(crate) fn retime(
+    pub(crate) fn adapt_timing(
         &mut self,
         state: &Replicated,
         peers: &Peers,
@@ -49,7 +49,7 @@ impl Log {
     ) {
         let Some(group) = self.role.group_mut() else { return };
         let (timing, transfers) = (Self::link_timing(peers, hard_state), state.transfers());
-        group.retime(if state.uses_transfers() {
+        group.set_current_timing(if state.uses_transfers() {
             timing.with_transfers(transfers.queue_delay(now))
         } else {
             timing
@@ -69,7 +69,7 @@ impl Log {
     /// into batches while the one entry is undecided.
     pub(crate) fn pipeline_depth(&self, peers: &Peers, hard_state: &HardState) -> Option<usize> {
         let is_pipelined = self.group()?.is_pipelined();
-        is_pipelined.then(|| Self::link_timing(peers, hard_state).entries_in_flight() as usize)
+        is_pipelined.then(|| Self::link_timing(peers, hard_state).entries_in_flight_max() as usize)
     }
 
     /// A pipelined primary starts slots in groups, called *waves*, and delays the entries that backups forward during a
@@ -110,7 +110,7 @@ impl Log {
         if !self.group().is_some_and(is_due) {
             return;
         }
-        self.retime(state, peers, hard_state, now);
+        self.adapt_timing(state, peers, hard_state, now);
         if let Some(group) = self.role.group_mut().filter(|group| is_due(group)) {
             group.wake(now);
             // The timer may make this voter propose by itself. The library sends nothing until the voter's earlier
@@ -134,7 +134,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        RecordBatch { number, replace, needs_sync_now, records }: RecordBatch,
+        RecordBatch { last_part: number, is_checkpoint: replace, needs_sync_now, records }: RecordBatch,
         output: &mut Output,
     ) -> Vec<GroupOutput> {
         if !state.has_journal() {
@@ -155,28 +155,34 @@ impl Log {
         Vec::new()
     }
 
-    /// Tells the library that the records up to `number` are durable, and returns the actions that waited for them.
-    fn report_durable(&mut self, now: Time, number: u64) -> Vec<GroupOutput> {
-        self.role.group_mut().map(|group| group.persisted(now, number)).unwrap_or_default()
+    /// Tells the library that the records up to `record_number` are durable, and returns the actions that waited for them.
+    fn report_durable(&mut self, now: Time, record_number: u64) -> Vec<GroupOutput> {
+        self.role
+            .group_mut()
+            .map(|group| group.on_persisted(now, record_number))
+            .unwrap_or_default()
     }
 
-    /// Takes the next message whose sync is complete, given that the journal is durable up to `token`.
-    pub(crate) fn take_synced_message(&mut self, token: u64) -> Option<(NodeId, StrongMessage)> {
+    /// Takes the next message whose sync is complete, given that the journal is durable up to `sync_token`.
+    pub(crate) fn take_synced_message(
+        &mut self,
+        sync_token: u64,
+    ) -> Option<(NodeId, StrongMessage)> {
         let (awaited_token, ..) = self.syncs.waiting_messages.front()?;
-        if *awaited_token > token {
+        if *awaited_token > sync_token {
             return None;
         }
         self.syncs.waiting_messages.pop_front().map(|(_, to, message)| (to, message))
     }
 
-    /// Handles the sync of the records up to `token`, and returns the actions that waited for them.
-    pub(crate) fn on_durable(&mut self, now: Time, token: u64) -> Vec<GroupOutput> {
+    /// Handles the sync of the records up to `sync_token`, and returns the actions that waited for them.
+    pub(crate) fn on_durable(&mut self, now: Time, sync_token: u64) -> Vec<GroupOutput> {
         let mut last_durable_record = None;
         while self
             .syncs
             .waiting_records
             .front()
-            .is_some_and(|(awaited_token, _)| *awaited_token <= token)
+            .is_some_and(|(awaited_token, _)| *awaited_token <= sync_token)
         {
             last_durable_record = self.syncs.waiting_records.pop_front().map(|(_, number)| number);
         }

@@ -39,13 +39,13 @@ impl Log {
         strong_message: StrongMessage,
         output: &mut Output,
     ) {
-        let probes = self.take_probes(state, to, &strong_message);
+        let clock_probes = self.take_clock_probes(state, to, &strong_message);
         // Bundle only if the peer can read bundles, which exist from wire level 26. That is known if a clock probe was
         // delayed, because that happens only from level 29. Otherwise only a pipelined log bundles: it has several
         // slots in flight, and so sends many short messages at once.
-        let may_bundle = probes.iter().any(Option::is_some)
+        let may_bundle = clock_probes.iter().any(Option::is_some)
             || state.level().get() >= LEVEL_26 && self.group().is_some_and(Group::is_pipelined);
-        let delayed = probes.into_iter().flatten().chain(self.batching.take_decisions(to));
+        let delayed = clock_probes.into_iter().flatten().chain(self.batching.take_decisions(to));
         for strong_message in delayed.chain([strong_message]) {
             if may_bundle && append_to_bundle(state, to, &strong_message, output).is_some() {
                 continue;
@@ -63,7 +63,7 @@ impl Log {
 
     /// If `next` is a `Core` message, takes the clock probes that were delayed for `node`: at most a request and a
     /// reply. Each is returned as a `Core` message with the same `to`, `from` and `applied` as `next`.
-    fn take_probes(
+    fn take_clock_probes(
         &mut self,
         state: &Replicated,
         node: NodeId,
@@ -116,19 +116,19 @@ impl Log {
         self.syncs.waiting_messages.push_back((token, to, strong_message));
     }
 
-    /// Checks the sender of a `Core` message and records its progress. Returns false if the voter id `from` is not the
+    /// Checks the sender of a `Core` message and records its progress. Returns false if the voter id `sender` is not the
     /// one in the payload, or belongs to another node than `peer`.
     pub(crate) fn check_sender(
         &mut self,
         state: &mut Replicated,
         hard_state: &HardState,
         peer: NodeId,
-        (from, last_durable_record): (Voter, u64),
-        applied: u64,
+        (sender, last_durable_record): (Voter, u64),
+        applied_slots: u64,
         bytes: &[u8],
     ) -> bool {
-        let node = hard_state.node_of(from);
-        if Head::of(bytes).is_some_and(|head| head.from != from)
+        let node = hard_state.node_of(sender);
+        if Head::of(bytes).is_some_and(|head| head.from != sender)
             || node.is_some_and(|node| node != peer)
         {
             state.counters_mut().messages_refused += 1;
@@ -136,7 +136,7 @@ impl Log {
         }
         // Accept an unknown sender without recording it. It may be a new voter, which a later slot will announce.
         if node.is_some() {
-            self.record_progress(hard_state, from, last_durable_record, applied);
+            self.record_progress(hard_state, sender, last_durable_record, applied_slots);
         }
         true
     }
@@ -160,7 +160,7 @@ impl Log {
         if matches!(purpose, Purpose::SlowRequest(_)) && sender_has_lower_id() {
             self.defer_takeover(now);
         }
-        let has_too_many_records = !self.follows(hard_state) && self.is_overfull(state);
+        let has_too_many_records = !self.follows(hard_state) && self.is_tail_overfull(state);
         let is_from_former_voter = |group: &Group| {
             Head::of(&bytes).is_some_and(|head| {
                 group
@@ -195,7 +195,7 @@ impl Log {
 
     /// Sends a message of the library to a voter. A request to record a slot, or a decision, may be delayed (see
     /// `batching`). A request for missed slots is dropped if it is redundant.
-    pub(crate) fn send(
+    pub(crate) fn send_packet(
         &mut self,
         state: &mut Replicated,
         hard_state: &HardState,
@@ -220,8 +220,8 @@ impl Log {
         {
             voting.group.on_slow_request_sent(now, slot);
             if self.progress.primary == Some(to) {
-                let first_undecided_slot = voting.group.committed();
-                voting.unanswered.get_or_insert(UnansweredRequest {
+                let first_undecided_slot = voting.group.decided_slot_count();
+                voting.unanswered_request.get_or_insert(UnansweredRequest {
                     primary: to,
                     since: now,
                     first_undecided_slot,
@@ -264,20 +264,25 @@ impl Log {
     }
 
     /// Answers a peer that asks how long the log is before it serves a read. The answer is this voter's *mark*: one
-    /// past the highest slot that it has recorded. `number` identifies the query.
+    /// past the highest slot that it has recorded. `query_id` identifies the query.
     pub(crate) fn send_mark(
         &mut self,
         state: &mut Replicated,
         now: Time,
         peer: NodeId,
         to: Voter,
-        number: u64,
+        query_id: u64,
         output: &mut Output,
     ) {
         if let Some(group) = self.group().filter(|group| group.voter() == to) {
             let mark = group.recorded_end();
             self.batching.record_waiting_client(now, peer);
-            self.send_message(state, peer, StrongMessage::Mark { from: to, number, mark }, output);
+            self.send_message(
+                state,
+                peer,
+                StrongMessage::Mark { from: to, number: query_id, mark },
+                output,
+            );
         }
     }
 }

@@ -39,14 +39,14 @@ mod takeover;
 mod tests;
 mod time;
 
-pub(crate) use apply::{Action, BaseStatus};
-pub(crate) use catching_up::Installed;
+pub(crate) use apply::{BaseStatus, DecodedCall};
+pub(crate) use catching_up::InstallResult;
 pub use recording::LogRecords;
 pub(super) use recording::parts;
 pub use status::{StrongStatus, VoterStatus};
 #[cfg(test)]
 pub(super) use tail::{LONG_TAIL_BYTES, OVERFULL_TAIL_BYTES};
-pub(crate) use time::{ClockProbe, STEP_MILLISECONDS_MIN, linked_voters};
+pub(crate) use time::{CLOCK_JUMP_MILLISECONDS_MIN, ClockProbe, linked_voters};
 
 use std::sync::Arc;
 
@@ -86,12 +86,12 @@ pub(crate) struct Log {
     /// A running fetch of many missed slots.
     replay: Option<Replay>,
     syncs: Syncs,
-    pending: PendingSlots,
+    pending_slots: PendingSlots,
     current_slot: CurrentSlot,
     /// When the log's tail, the consensus records kept since the last truncation, becomes old enough to be truncated.
-    tail_aged_at: Option<Time>,
+    tail_too_old_at: Option<Time>,
     /// The outcomes of other voters' entries, in case their proposers ask for them.
-    pub(super) outcomes: OutcomeCache,
+    pub(super) outcome_cache: OutcomeCache,
     pub(super) time: Timekeeper,
     batching: Batching,
 
@@ -105,8 +105,8 @@ pub(crate) struct Log {
 
 impl Log {
     /// Starts with the consensus records from the journal, and the number of the last one.
-    pub(crate) fn of(recovered: (u64, Vec<Bytes>)) -> Self {
-        Self { role: Role::Idle(recovered), ..Self::default() }
+    pub(crate) fn from_records(records: (u64, Vec<Bytes>)) -> Self {
+        Self { role: Role::Idle(records), ..Self::default() }
     }
 
     /// The consensus library's replica, if this member votes now.
@@ -114,7 +114,7 @@ impl Log {
         self.role.voting().map(|it| &it.group)
     }
 
-    fn last_record(&self) -> u64 {
+    fn last_record_number(&self) -> u64 {
         self.role.records().0
     }
 
@@ -122,8 +122,8 @@ impl Log {
     /// for this voter. If the peer's number is higher, this voter has lost records. For a peer's first handshake after
     /// a restart, it returns the number at the restart, because later records would hide a loss. Call it for each
     /// handshake.
-    pub(crate) fn last_record_known_to(&mut self, peer: NodeId) -> u64 {
-        self.restart_check.take_unchecked_record(peer).unwrap_or_else(|| self.last_record())
+    pub(crate) fn last_record_to_check(&mut self, peer: NodeId) -> u64 {
+        self.restart_check.take_unchecked_record(peer).unwrap_or_else(|| self.last_record_number())
     }
 
     /// Returns this voter's id and the number of its last durable record, which a message to `to` reports. After a
@@ -131,7 +131,8 @@ impl Log {
     /// `restart`).
     pub(crate) fn sender_info(&self, to: NodeId) -> Option<(Voter, u64)> {
         let group = self.group()?;
-        let record = self.restart_check.unchecked_record(to).unwrap_or_else(|| group.durable());
+        let record =
+            self.restart_check.unchecked_record(to).unwrap_or_else(|| group.durable_part());
         Some((group.voter(), record))
     }
 
@@ -194,37 +195,41 @@ impl Log {
     /// until it has the additional voter. So there `voters_to_serve` rises only as the voters are really added.
     pub(crate) fn require_voters(&mut self, hard_state: &HardState, voters_min: usize) {
         // A removed voter leaves the ledger before it leaves the library's configuration, so take the smaller set.
-        let present = self
-            .fewest_voters(hard_state)
+        let voter_count = self
+            .smallest_configuration_len(hard_state)
             .map(|count| count.min(hard_state.ledger.voter_set.len()));
-        let is_running = hard_state.is_strong_mode() && self.voters_min > 0;
-        self.voters_to_serve = match present {
-            Some(present) if is_running => present.max(self.voters_to_serve).min(voters_min),
+        let is_serving_strong = hard_state.is_strong_mode() && self.voters_min > 0;
+        self.voters_to_serve = match voter_count {
+            Some(voter_count) if is_serving_strong => {
+                voter_count.max(self.voters_to_serve).min(voters_min)
+            }
             _ => voters_min,
         };
         self.voters_min = voters_min;
     }
 
-    /// Returns how many of `members` should vote, at most `wanted`.
+    /// Returns how many of `member_count` should vote, at most `wanted_count`.
     ///
     /// The number is rounded down to an odd one, because 4 voters tolerate no more failures than 3. The exception is
     /// `voters_min`, which a data shard needs for its copies: with 2 voters each write is stored twice, and with 1 only
     /// once.
-    pub(crate) fn voters_among(&self, wanted: usize, members: usize) -> usize {
-        let count = wanted.min(members).clamp(1, VOTERS_MAX);
+    pub(crate) fn voter_count_for(&self, wanted_count: usize, member_count: usize) -> usize {
+        let count = wanted_count.min(member_count).clamp(1, VOTERS_MAX);
         let rounded_down_to_odd = (count - 1) | 1;
         if count == self.voters_min { count } else { rounded_down_to_odd }
     }
 
     /// The size of the smallest of the library's current and upcoming configurations, if this member votes.
-    fn fewest_voters(&self, hard_state: &HardState) -> Option<usize> {
+    fn smallest_configuration_len(&self, hard_state: &HardState) -> Option<usize> {
         self.group()?.configurations(hard_state.ledger.slot).map(<[_]>::len).min()
     }
 
     /// Whether a data shard must delay requests, because a write would get too few copies.
     pub(crate) fn lacks_voters(&self, hard_state: &HardState) -> bool {
         self.voters_to_serve > 1
-            && self.fewest_voters(hard_state).is_some_and(|it| it < self.voters_to_serve)
+            && self
+                .smallest_configuration_len(hard_state)
+                .is_some_and(|it| it < self.voters_to_serve)
     }
 
     /// Records that a voter of this group has completed a handshake.
@@ -254,25 +259,25 @@ impl Log {
         }
     }
 
-    /// Gives up this node's voter id for good, and emits `why`.
+    /// Gives up this node's voter id for good, and emits `reason`.
     pub(crate) fn forget_voter(
         &mut self,
         state: &Replicated,
         hard_state: &mut HardState,
-        why: StrongEvent,
+        reason: StrongEvent,
         output: &mut Output,
     ) {
         hard_state.forget_voter();
-        let number = self.last_record();
+        let number = self.last_record_number();
         self.role.stop((number + 1, Vec::new()));
-        self.pending.clear();
+        self.pending_slots.clear();
         self.syncs.waiting_records.clear();
         if state.has_journal() {
             let replaces_earlier_records = true;
-            output.append.group(number + 1, replaces_earlier_records, &[]);
+            output.append.consensus_records(number + 1, replaces_earlier_records, &[]);
         }
         state.record_hard_state(hard_state, output);
-        output.emit_strong(why);
+        output.emit_strong(reason);
     }
 
     /// Forgets the other voters and all messages for them, when a quorum-loss recovery replaces the voters.
@@ -373,19 +378,19 @@ impl Log {
     pub(crate) fn needs_poll(&self, state: &Replicated, hard_state: &HardState) -> bool {
         let is_lagging_or_switching =
             !hard_state.following || hard_state.ledger.phase != Phase::Settled;
-        let lacks_strong_writes = !hard_state.ledger.is_ready(state.vector());
-        let is_own_vote_unsettled =
+        let lacks_strong_writes = !hard_state.ledger.has_last_strong_data(state.vector());
+        let is_voter_id_out_of_step =
             hard_state.ledger.voter_of(state.config().node) != hard_state.voter;
-        let (last_reported_slot, _) = self.progress.last_sent;
+        let (last_reported_slot, _) = self.progress.last_report;
         let has_progress_to_report =
             self.group().is_some() && last_reported_slot != hard_state.ledger.slot;
-        hard_state.votes() && is_lagging_or_switching
+        hard_state.has_voter_id() && is_lagging_or_switching
             || lacks_strong_writes
-            || is_own_vote_unsettled
+            || is_voter_id_out_of_step
             || self.is_behind(hard_state)
             || self.time.needs_poll()
             || self.syncs.needs_sync
-            || self.is_aging(state.now())
+            || self.is_tail_aging(state.now())
             || has_progress_to_report
     }
 

@@ -31,7 +31,7 @@ use crate::protocol::wire::hard_state::HardState;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a lagging voter waits without progress before it proposes an empty entry.
-const STUCK_MAX: Duration = Duration::from_millis(100);
+const STUCK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// For how long gossip rounds send a lagging voter no deltas if it sends no further report. After that they send deltas
 /// again, because the voter may have stopped following the log without this node noticing.
@@ -51,19 +51,19 @@ pub(super) struct Progress {
     /// that voter since its report, or `None` if no round has.
     followers: BTreeMap<Voter, Option<Time>>,
     /// The count of applied slots that this voter last reported, and when.
-    pub(super) last_sent: (u64, Option<Time>),
+    pub(super) last_report: (u64, Option<Time>),
     pub(super) primary: Option<Voter>,
     /// The furthest that another voter is known to be in the log: the number of slots that it has applied or, according
     /// to its reply to a read query, has voted in.
     pub(super) peer_slots_max: u64,
     /// While this voter is behind the others: the slot that it is waiting for, and since when.
-    stuck: Option<(u64, Time)>,
+    stuck_since: Option<(u64, Time)>,
 }
 
 impl Progress {
     /// Forgets the primary and what the other voters have reported.
     pub(super) fn forget_voters(&mut self) {
-        (self.primary, self.peer_slots_max, self.stuck) = (None, 0, None);
+        (self.primary, self.peer_slots_max, self.stuck_since) = (None, 0, None);
         self.reported.clear();
         self.followers.clear();
     }
@@ -129,7 +129,7 @@ impl Log {
         if let Some(voting) = self.role.voting_mut() {
             // If this report is from the primary that has left a request unanswered, that primary is alive and need not
             // be replaced (see `takeover`).
-            voting.unanswered.take_if(|request| request.primary == voter);
+            voting.unanswered_request.take_if(|request| request.primary == voter);
         }
         let reported = &mut self.progress.reported;
         if reported.len() >= TRACKED_VOTERS_MAX && !reported.contains_key(&voter) {
@@ -152,7 +152,7 @@ impl Log {
         self.record_peer_slots(hard_state, applied);
     }
 
-    /// Whether `peer`, whose vector is `theirs`, is a voter that follows the log and lacks only the log's writes. It
+    /// Whether `peer`, whose vector is `peer_vector`, is a voter that follows the log and lacks only the log's writes. It
     /// will get those from the log, and would discard a delta (see [`Self::filter_gossiped_writes`]).
     pub(crate) fn supplies_all_missing_writes(
         &self,
@@ -160,14 +160,14 @@ impl Log {
         hard_state: &HardState,
         now: Time,
         peer: NodeId,
-        theirs: &VersionVector,
+        peer_vector: &VersionVector,
     ) -> bool {
         let follower =
             hard_state.ledger.voter_of(peer).and_then(|voter| self.progress.followers.get(&voter));
         let is_following = follower.is_some_and(|skipped_since| {
             skipped_since.is_none_or(|since| now.since(since) < DELTA_SKIP_MAX)
         });
-        let lacks_only_log_writes = || match state.vector().minus(theirs)[..] {
+        let lacks_only_log_writes = || match state.vector().minus(peer_vector)[..] {
             [(origin, _)] => Some(origin) == Self::origin(hard_state),
             _ => false,
         };
@@ -184,8 +184,8 @@ impl Log {
         output: &mut Output,
     ) {
         let voter = hard_state.ledger.voter_of(peer);
-        if let Some(since) = voter.and_then(|it| self.progress.followers.get_mut(&it)) {
-            since.get_or_insert(now);
+        if let Some(skipped_since) = voter.and_then(|it| self.progress.followers.get_mut(&it)) {
+            skipped_since.get_or_insert(now);
         }
         self.report_to(state, hard_state, peer, output);
     }
@@ -208,7 +208,7 @@ impl Log {
         self.send_message(state, node, report, output);
     }
 
-    /// Whether this voter should propose an empty entry, because it is behind and has applied no slot for `STUCK_MAX`.
+    /// Whether this voter should propose an empty entry, because it is behind and has applied no slot for `STUCK_TIMEOUT`.
     /// `has_no_proposals` says whether it has no proposal in flight.
     ///
     /// When it returns true, it also forgets that other voters are ahead. So the next such proposal needs a new report
@@ -221,20 +221,20 @@ impl Log {
         has_no_proposals: bool,
     ) -> bool {
         if !self.is_behind(hard_state) {
-            self.progress.stuck = None;
+            self.progress.stuck_since = None;
             return false;
         }
         let slot = hard_state.ledger.slot;
-        match self.progress.stuck {
+        match self.progress.stuck_since {
             Some((stuck_slot, since)) if stuck_slot == slot => {
                 // A proposal in flight would already bring the missing slots, so no other is needed then.
-                let stuck_max = STUCK_MAX + peers.slack.times(1, now);
-                if now.since(since) >= stuck_max && has_no_proposals {
-                    (self.progress.peer_slots_max, self.progress.stuck) = (0, None);
+                let timeout = STUCK_TIMEOUT + peers.slack.times(1, now);
+                if now.since(since) >= timeout && has_no_proposals {
+                    (self.progress.peer_slots_max, self.progress.stuck_since) = (0, None);
                     return true;
                 }
             }
-            _ => self.progress.stuck = Some((slot, now)),
+            _ => self.progress.stuck_since = Some((slot, now)),
         }
         false
     }
@@ -255,7 +255,7 @@ impl Log {
     ) {
         let slot = self.slots_applied(hard_state);
         let Some(group) = self.group() else { return };
-        let (last_sent_slot, last_sent_at) = self.progress.last_sent;
+        let (last_sent_slot, last_sent_at) = self.progress.last_report;
         // A joining voter is in the ledger's voter set, but not yet in the library's. It repeats its report even
         // without progress: the voter that will add it to the library waits for a report, and may have lost the last
         // one in a restart.
@@ -266,7 +266,7 @@ impl Log {
         if !has_news || is_too_soon {
             return;
         }
-        self.progress.last_sent = (slot, Some(now));
+        self.progress.last_report = (slot, Some(now));
         let voter_set = hard_state.ledger.voter_set.values().copied();
         let voters = voter_set.filter(|node| *node != state.config().node);
         let others: Vec<_> =

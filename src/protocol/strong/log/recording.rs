@@ -5,7 +5,7 @@
 //! marker become durable atomically, or a restart would apply an operation twice.
 //!
 //! **The consensus records**, in which the consensus library keeps its own durable state. They are journalled in
-//! consecutively numbered *parts* of about `PART_BYTES`, each written by `Append::group`. A part either adds to the
+//! consecutively numbered *parts* of about `PART_BYTES`, each written by `Append::consensus_records`. A part either adds to the
 //! earlier records, or replaces all of them.
 
 use bytes::Bytes;
@@ -43,11 +43,11 @@ impl LogRecords {
         if count > *number {
             // The first part would need a number below 1, so write all records as one part.
             let replaces_earlier = true;
-            return append.group(*number, replaces_earlier, records);
+            return append.consensus_records(*number, replaces_earlier, records);
         }
         for (position, part) in (1..).zip(parts) {
             let replaces_earlier = position == 1;
-            append.group(number - count + position, replaces_earlier, part);
+            append.consensus_records(number - count + position, replaces_earlier, part);
             append.allow_split();
         }
     }
@@ -73,7 +73,7 @@ impl Log {
     /// Records the applied marker.
     pub(super) fn record_applied(state: &Replicated, hard_state: &HardState, output: &mut Output) {
         if state.has_journal() {
-            output.append.applied(hard_state.applied());
+            output.append.applied(hard_state.applied_record());
         }
     }
 
@@ -93,7 +93,11 @@ impl Log {
         output.append.begin_unit();
         for (position, part) in (1..).zip(parts) {
             output.append.continue_unit();
-            output.append.group(previous_number + position, is_checkpoint && position == 1, part);
+            output.append.consensus_records(
+                previous_number + position,
+                is_checkpoint && position == 1,
+                part,
+            );
         }
         output.append.end_unit();
     }

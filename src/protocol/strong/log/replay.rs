@@ -24,7 +24,7 @@ use crate::protocol::wire::ledger::Ledger;
 
 /// A voter is far behind if it lacks this many slots, or this many of the cells that the log has written. It is twice
 /// the most slots that can be in flight at once. Cells count too, because under load a few slots can write many.
-const BEHIND_MIN: u64 = 128;
+const FAR_BEHIND_MIN: u64 = 128;
 
 /// How long a replay relies on one voter, on a LAN. After that all voters are asked, because that one may have failed.
 const SOURCE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -33,7 +33,7 @@ const SOURCE_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Replay {
     /// The slot to reach: the position of the peer whose handshake began the replay.
-    target: u64,
+    target_slot: u64,
     deadline: Time,
     /// The peers that are known to be far ahead. The first of them that the library asks becomes the replay's only
     /// source.
@@ -56,11 +56,11 @@ impl Log {
         // Forget the last replay only once it has both reached its target and passed its deadline. Otherwise each
         // further handshake would begin a new one with a later deadline, and this voter could go on relying on a source
         // that has failed.
-        self.replay.take_if(|it| it.target <= ours.slot && it.deadline <= now);
+        self.replay.take_if(|it| it.target_slot <= ours.slot && it.deadline <= now);
         let cells_written = |ledger: &Ledger| ledger.opened.as_ref().map_or(0, |it| it.count);
-        let is_far = theirs.slot.saturating_sub(ours.slot) >= BEHIND_MIN
-            || cells_written(theirs).saturating_sub(cells_written(ours)) >= BEHIND_MIN;
-        if is_far
+        let is_far_behind = theirs.slot.saturating_sub(ours.slot) >= FAR_BEHIND_MIN
+            || cells_written(theirs).saturating_sub(cells_written(ours)) >= FAR_BEHIND_MIN;
+        if is_far_behind
             && Self::takes_writes_from_log_only(hard_state)
             && hard_state.is_strong_mode()
             && theirs.epoch == ours.epoch
@@ -68,7 +68,7 @@ impl Log {
             // On slow links, extend the deadline for six round trips.
             let deadline = now + SOURCE_TIMEOUT + peers.slack.times(6, now);
             let replay = Replay {
-                target: theirs.slot,
+                target_slot: theirs.slot,
                 deadline,
                 peers_ahead: BTreeSet::new(),
                 last_request: None,
@@ -81,7 +81,7 @@ impl Log {
     pub(crate) fn is_replaying(&self, hard_state: &HardState, now: Time) -> bool {
         self.replay.as_ref().is_some_and(|replay| {
             Self::takes_writes_from_log_only(hard_state)
-                && hard_state.ledger.slot < replay.target
+                && hard_state.ledger.slot < replay.target_slot
                 && now < replay.deadline
         })
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::catching_up::CatchUp;
+use super::catching_up::StateTransferWait;
 use super::takeover::Takeover;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::group::Group;
@@ -27,10 +27,10 @@ pub(super) struct Voting {
     /// its clients wait for.
     pub(super) incarnation: u64,
     /// The timers of a wait for a state transfer.
-    pub(super) catch_up: CatchUp,
+    pub(super) state_transfer: StateTransferWait,
     /// This voter's attempt to replace the primary, if one is running.
     pub(super) takeover: Option<Takeover>,
-    pub(super) unanswered: Option<UnansweredRequest>,
+    pub(super) unanswered_request: Option<UnansweredRequest>,
 }
 
 /// A request that the primary has not answered, by which a backup detects that the primary is silent. It is the first
@@ -55,9 +55,9 @@ impl Role {
         Self::Voting(Box::new(Voting {
             group,
             incarnation,
-            catch_up: CatchUp::default(),
+            state_transfer: StateTransferWait::default(),
             takeover: None,
-            unanswered: None,
+            unanswered_request: None,
         }))
     }
 

@@ -87,30 +87,30 @@ impl Log {
         (hard_state.is_strong_mode() && self.follows(hard_state)).then_some(hard_state.ledger.wall)
     }
 
-    /// Whether this member must assume that its own data is damaged, given that it differs from that of `count` voters.
+    /// Whether this member must assume that its own data is damaged, given that it differs from that of `differing_count` voters.
     ///
     /// A majority of the voters always proves that. A voter that does not follow the log needs less, because it cannot
     /// get the state transfer that it awaits while its data differs. For it, all other voters are enough, even if they
-    /// are no majority. If it also has so many consensus records that it accepts no more (`is_overfull`), all other
+    /// are no majority. If it also has so many consensus records that it accepts no more (`is_tail_overfull`), all other
     /// voters that it can reach are enough.
     pub(crate) fn is_outvoted(
         &self,
         state: &Replicated,
         peers: &Peers,
         hard_state: &HardState,
-        count: usize,
+        differing_count: usize,
     ) -> bool {
         let voter_set = &hard_state.ledger.voter_set;
-        if count >= majority_of(voter_set.len()) {
+        if differing_count >= majority_of(voter_set.len()) {
             return true;
         }
-        let is_overfull = self.is_overfull(state);
+        let is_overfull = self.is_tail_overfull(state);
         let is_counted = |node: &&NodeId| !is_overfull || peers.live(**node).is_some();
         let others =
             voter_set.values().filter(|node| **node != state.config().node).filter(is_counted);
         hard_state.ledger.voter_of(state.config().node).is_some()
             && !self.follows(hard_state)
-            && count >= others.count()
+            && differing_count >= others.count()
     }
 
     /// The voters as this member sees them.
@@ -148,10 +148,10 @@ impl Log {
     }
 
     /// How many slots this member knows to be decided. A non-voter takes that from the voters' reports.
-    pub(crate) fn committed(&self, hard_state: &HardState) -> u64 {
+    pub(crate) fn decided_slot_count(&self, hard_state: &HardState) -> u64 {
         let reported =
             self.progress.reported.values().map(|(_, applied)| *applied).max().unwrap_or(0);
-        self.group().map_or(reported.max(hard_state.ledger.slot), Group::committed)
+        self.group().map_or(reported.max(hard_state.ledger.slot), Group::decided_slot_count)
     }
 
     /// Returns how many cells the log of the last strong epoch has written, and how many of them this member has

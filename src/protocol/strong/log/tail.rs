@@ -46,7 +46,7 @@ const LONG_TAIL_BYTES_MIN: usize = 16 << 10;
 
 /// `FULL_TAIL_BUDGET` is raised to this many times the tail's largest record, so that a few large values do not make
 /// the tail full. A slot has two records.
-const KEPT_RECORDS_MIN: usize = 8;
+const FULL_TAIL_RECORDS_MIN: usize = 8;
 
 /// A tail is also long once its size has been at least [`AGED_BYTES_MIN`] for this time, so that a burst's values do
 /// not stay in memory.
@@ -70,13 +70,13 @@ impl Log {
         hard_state: &HardState,
         now: Time,
     ) -> bool {
-        // `pending` has decided slots that this voter has not applied yet.
-        let is_up_to_date = self.follows(hard_state) && self.pending.is_empty();
+        // `pending_slots` has decided slots that this voter has not applied yet.
+        let is_up_to_date = self.follows(hard_state) && self.pending_slots.is_empty();
         let is_large = self.tail_bytes() >= AGED_BYTES_MIN;
-        self.tail_aged_at = is_large.then(|| self.tail_aged_at.unwrap_or(now + AGE_MAX));
+        self.tail_too_old_at = is_large.then(|| self.tail_too_old_at.unwrap_or(now + AGE_MAX));
         let (slot, voter_set) = (hard_state.ledger.slot, &hard_state.ledger.voter_set);
         let is_up = |node: &NodeId| *node == state.config().node || peers.live(*node).is_some();
-        let bytes_max_by_age = match self.tail_aged_at {
+        let bytes_max_by_age = match self.tail_too_old_at {
             Some(at) if at <= now && voter_set.values().all(is_up) => AGED_BYTES_MIN,
             Some(at) if at <= now => AGED_BYTES_MIN_WITH_VOTER_DOWN,
             _ => usize::MAX,
@@ -101,30 +101,31 @@ impl Log {
                     .is_some_and(|(_, applied)| *applied < truncation_end)
         };
         let is_full = group.is_tail_at_least(FULL_TAIL_SLOTS, FULL_TAIL_BYTES)
-            || full_budgets_used(state, group) >= 1;
+            || full_budget_multiples(state, group) >= 1;
         // A truncation writes the remaining slots to the journal again. So unless the tail is full, it also waits while
         // many records are still waiting for the disk.
-        let disk_lags =
+        let is_disk_behind =
             || group.unsynced_bytes() >= LONG_TAIL_BUDGET.of(state.config().memory_bytes_max);
-        if !is_full && (voter_set.iter().any(still_needs_slots) || disk_lags()) {
+        if !is_full && (voter_set.iter().any(still_needs_slots) || is_disk_behind()) {
             return false;
         }
         group.truncate(now, is_full);
-        self.tail_aged_at = None;
+        self.tail_too_old_at = None;
         true
     }
 
     /// Whether the tail has at least `AGED_BYTES_MIN`, but not yet for `AGE_MAX`. The log then keeps polling, so that
     /// it truncates when that time is over.
-    pub(super) fn is_aging(&self, now: Time) -> bool {
-        self.tail_aged_at.is_some_and(|at| now < at)
+    pub(super) fn is_tail_aging(&self, now: Time) -> bool {
+        self.tail_too_old_at.is_some_and(|at| now < at)
     }
 
     /// Whether the tail exceeds `OVERFULL_TAIL_BYTES`, or it is long and the node's tails together use twice
     /// `FULL_TAIL_BUDGET`.
-    pub(super) fn is_overfull(&self, state: &Replicated) -> bool {
+    pub(super) fn is_tail_overfull(&self, state: &Replicated) -> bool {
         let is_over_budget = |group: &Group| {
-            group.records_bytes() >= long_tail_bytes(state) && full_budgets_used(state, group) >= 2
+            group.records_bytes() >= long_tail_bytes(state)
+                && full_budget_multiples(state, group) >= 2
         };
         self.tail_bytes() > OVERFULL_TAIL_BYTES || self.group().is_some_and(is_over_budget)
     }
@@ -139,8 +140,8 @@ fn long_tail_bytes(state: &Replicated) -> usize {
 
 /// Returns the size of all the node's tails divided by `FULL_TAIL_BUDGET`, rounded down. Without a memory limit that is
 /// 0.
-fn full_budgets_used(state: &Replicated, group: &Group) -> usize {
+fn full_budget_multiples(state: &Replicated, group: &Group) -> usize {
     let budget = FULL_TAIL_BUDGET.of(state.config().memory_bytes_max);
     let node_bytes = group.records_bytes() + state.other_logs().bytes;
-    node_bytes / budget.max(KEPT_RECORDS_MIN * group.largest_record_bytes())
+    node_bytes / budget.max(FULL_TAIL_RECORDS_MIN * group.largest_record_bytes())
 }

@@ -20,9 +20,9 @@ use crate::protocol::wire::ledger::Entry;
 
 /// The most slots that one attempt fills. Demoting one primary takes under 80. Its successors may be down too, so this
 /// is enough for four demotions in a row.
-const SLOTS_MAX: u64 = 4 * 80;
+const ATTEMPT_SLOTS_MAX: u64 = 4 * 80;
 
-/// The pause after an attempt has filled `SLOTS_MAX` slots and the primary must still be replaced. That can happen if
+/// The pause after an attempt has filled `ATTEMPT_SLOTS_MAX` slots and the primary must still be replaced. That can happen if
 /// each voter lacks a link to a different one.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
@@ -42,25 +42,27 @@ impl Log {
     /// seconds, so this notices the failure sooner. If it is too early to tell, schedules a poll.
     fn is_primary_silent(&mut self, now: Time) -> bool {
         let Some(voting) = self.role.voting_mut() else { return false };
-        voting.unanswered.take_if(|request| Some(request.primary) != self.progress.primary);
-        let Some(UnansweredRequest { since, first_undecided_slot, .. }) = voting.unanswered else {
+        voting.unanswered_request.take_if(|request| Some(request.primary) != self.progress.primary);
+        let Some(UnansweredRequest { since, first_undecided_slot, .. }) = voting.unanswered_request
+        else {
             return false;
         };
         // Until the others have decided a slot without the primary, the network may merely be slow.
-        if voting.group.committed() == first_undecided_slot {
+        if voting.group.decided_slot_count() == first_undecided_slot {
             return false;
         }
-        let due = voting.group.silent_at(since);
-        if now < due {
-            self.poll_by(now, due);
+        let silence_deadline = voting.group.silence_deadline(since);
+        if now < silence_deadline {
+            self.poll_by(now, silence_deadline);
         }
-        due <= now
+        silence_deadline <= now
     }
 
     /// Postpones this voter's takeover by restarting its wait for the primary's answer. Called when a voter with a
     /// lower id is already proposing without the primary, because two such voters would compete for every slot.
     pub(super) fn defer_takeover(&mut self, now: Time) {
-        if let Some(request) = self.role.voting_mut().and_then(|voting| voting.unanswered.as_mut())
+        if let Some(request) =
+            self.role.voting_mut().and_then(|voting| voting.unanswered_request.as_mut())
         {
             request.since = now;
         }
@@ -116,7 +118,7 @@ impl Log {
         let new_attempt =
             Takeover { first_slot: ledger.slot, last_tried_at_slot: None, begins_at: now };
         let takeover = voting.takeover.get_or_insert(new_attempt);
-        if ledger.slot >= takeover.first_slot + SLOTS_MAX {
+        if ledger.slot >= takeover.first_slot + ATTEMPT_SLOTS_MAX {
             *takeover = Takeover { begins_at: now + RETRY_PAUSE, ..new_attempt };
         }
         // Having tried once, wait until a further slot is decided.

@@ -17,7 +17,7 @@ fn start_sole_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, HardState) 
     let voters = hard_state.ledger.voter_set.clone();
     hard_state.initial_config =
         Some(InitialConfig { id: [1; 16], voters, wanted: 1, succeeds: Vec::new() });
-    let mut log = Log::of(records);
+    let mut log = Log::from_records(records);
     log.begin_voting(&mut state, &Peers::default(), &hard_state, NOW, [0; 32]);
     (log, state, hard_state)
 }

@@ -13,7 +13,7 @@ mod lease;
 mod readings;
 mod rewind;
 
-pub(crate) use clock::STEP_MILLISECONDS_MIN;
+pub(crate) use clock::CLOCK_JUMP_MILLISECONDS_MIN;
 pub(super) use readings::PROBE_PREFIX;
 pub(crate) use readings::{ClockProbe, linked_voters};
 

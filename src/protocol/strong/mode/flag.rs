@@ -19,7 +19,7 @@
 //! - `Unknown`: the node has a new directory, and so no previous start to compare with (see `inherit_flag`).
 //!
 //! A new cluster that starts in strong mode is a separate case, in the module `start`. In this file, `has_group` means
-//! that the cluster has voters, and `is_open_to` that a member is this node or exchanges writes with it.
+//! that the cluster has voters, and `exchanges_writes_with` that a member is this node or exchanges writes with it.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::majority::RUNNING_MIN;
 use crate::protocol::strong::context::{Context, View};
-use crate::protocol::strong::voters::{Voters, needs_quorum};
+use crate::protocol::strong::voters::{Voters, depends_on_present_voters};
 use crate::protocol::wire::declaration::ModeRequest;
 use crate::protocol::wire::hard_state::{FlagChange, StoredFlag};
 use crate::protocol::wire::ledger::Phase;
@@ -49,13 +49,13 @@ const LEAVE_OUT_ROUND_TRIPS: u32 = 3;
 #[derive(Debug)]
 pub(crate) enum SwitchBlocker {
     /// This node has not reached enough members to know the cluster's present mode.
-    Contact,
-    /// `requesting` members have a changed flag, and `missing` of the `others` must also restart with one.
-    Restarts { requesting: usize, missing: usize, others: Vec<NodeId> },
+    UnknownMode,
+    /// `requester_count` members have a changed flag, and `missing` of the `others` must also restart with one.
+    TooFewRestarts { requester_count: usize, missing_count: usize, others: Vec<NodeId> },
     /// These members are unreachable, and a switch to strong mode must fence them or leave them out.
-    Members(Vec<NodeId>),
+    UnreachableMembers(Vec<NodeId>),
     /// Too few voters are reachable for the log to decide the switch.
-    Quorum,
+    NoQuorum,
 }
 
 impl Switch {
@@ -66,15 +66,16 @@ impl Switch {
         let (to, members) = (other_mode(view), view.members_without(&[]));
         let awaits_first_strong = self.awaits_first_strong(view);
         let is_alone_in_new_cluster = awaits_first_strong && members.len() == 1;
-        let is_requested = || has_changed_to(view, to) || !requesters(view).is_empty();
+        let is_requested = || has_changed_to(view, to) || !mode_requesters(view).is_empty();
         if is_alone_in_new_cluster || !is_requested() {
             return None;
         }
         match self.switch_blocker(view)? {
             // A cluster's first switch to strong mode needs the flag at only one member. If all members are reachable,
             // none of them has to restart.
-            SwitchBlocker::Restarts { .. }
-                if awaits_first_strong && members.iter().all(|it| view.is_open_to(*it)) =>
+            SwitchBlocker::TooFewRestarts { .. }
+                if awaits_first_strong
+                    && members.iter().all(|it| view.exchanges_writes_with(*it)) =>
             {
                 None
             }
@@ -83,20 +84,20 @@ impl Switch {
     }
 
     /// Describes the result of `flag_blocker` as the text of `strong.waits` in `/status`.
-    pub(crate) fn flag_waits_for(&self, view: View<'_>) -> Option<String> {
+    pub(crate) fn describe_flag_blocker(&self, view: View<'_>) -> Option<String> {
         let (mode, (to, blocker)) = (view.hard_state.ledger.mode(), self.flag_blocker(view)?);
-        let (what, remedy) = match blocker {
-            SwitchBlocker::Contact => {
+        let (awaited, remedy) = match blocker {
+            SwitchBlocker::UnknownMode => {
                 ("contact with a majority of the members".to_owned(), "start the others".to_owned())
             }
-            SwitchBlocker::Restarts { missing, .. } => (
+            SwitchBlocker::TooFewRestarts { missing_count: missing, .. } => (
                 format!(
                     "{} to restart with a changed `--consistency {to}`",
                     counted(missing, "more member")
                 ),
                 format!("`quorumor mode {to}` switches now"),
             ),
-            SwitchBlocker::Members(nodes) => {
+            SwitchBlocker::UnreachableMembers(nodes) => {
                 let names: Vec<_> = nodes.iter().map(|node| view.roster.label(*node)).collect();
                 let remedy = if may_leave_out(view, &nodes) {
                     format!("a member that is away for {LEAVE_OUT_AFTER:?} is left out")
@@ -105,19 +106,19 @@ impl Switch {
                 };
                 (format!("{} to come up", names.join(", ")), remedy)
             }
-            SwitchBlocker::Quorum => (
+            SwitchBlocker::NoQuorum => (
                 "a majority of the voters".to_owned(),
                 "start them, or run `quorumor recover` if they are lost".to_owned(),
             ),
         };
         Some(format!(
-            "{what} before switching to {to} mode; {remedy}; `quorumor mode {mode}` cancels the switch"
+            "{awaited} before switching to {to} mode; {remedy}; `quorumor mode {mode}` cancels the switch"
         ))
     }
 
     /// Returns a warning if this node's flag disagrees with the cluster's mode and will not switch it.
     pub(crate) fn flag_warning(&self, view: View<'_>) -> Option<String> {
-        let (flag, mode) = (flag(view)?, view.hard_state.ledger.mode());
+        let (flag, mode) = (current_flag(view)?, view.hard_state.ledger.mode());
         let is_ignored = flag != mode && !has_changed_to(view, flag) && !self.awaits_strong(view);
         (is_ignored && self.knows_mode(view)).then(|| {
             format!(
@@ -129,7 +130,7 @@ impl Switch {
 
     /// Stores the flag of this start, and whether it differs from the flag of the previous start.
     pub(crate) fn store_flag(&mut self, cx: &mut Context<'_>) {
-        let flag = flag(cx.view());
+        let flag = current_flag(cx.view());
         let stored = match cx.hard_state.flag.clone() {
             Some(stored) if flag == stored.mode => stored,
             Some(stored) if flag.is_none() => {
@@ -150,7 +151,7 @@ impl Switch {
     /// Whether a switch is in progress, or is about to begin because the flags request it and nothing blocks it.
     pub(crate) fn is_switch_due(&self, view: View<'_>, voters: &Voters) -> bool {
         let can_start_strong = || {
-            self.is_awaited(view, voters)
+            self.is_strong_start_awaited(view, voters)
                 && self.missing_to_start(view, voters) == 0
                 && self.start_waits_for(view, voters).is_empty()
         };
@@ -169,38 +170,43 @@ impl Switch {
     fn knows_mode(&self, view: View<'_>) -> bool {
         // Either majority is enough: one of all members, or one of the members that are not resting (have not announced
         // a clean stop).
-        let gossips_with_majority = || view.tally(|node| view.is_open_to(node)).missing() == 0;
+        let gossips_with_majority =
+            || view.tally(|node| view.exchanges_writes_with(node)).missing() == 0;
         let is_linked_to_running_majority =
             || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
         match view.members_without(&[]).len() {
             // A node that knows no other member may just not have met its cluster yet. It trusts its mode only if it
             // has voters, or if an operator has chosen eventual mode.
             1 => view.hard_state.has_group() || self.flag_switch.is_declined,
-            _ => view.has_joined() && (gossips_with_majority() || is_linked_to_running_majority()),
+            _ => {
+                view.has_caught_up_since_start()
+                    && (gossips_with_majority() || is_linked_to_running_majority())
+            }
         }
     }
 
     /// Returns the first condition that keeps the flags from switching to the other mode, or `None` if they may.
     fn switch_blocker(&self, view: View<'_>) -> Option<SwitchBlocker> {
         let mut unreachable = view.members_without(&[]);
-        let requesting = requesters(view);
+        let requesting = mode_requesters(view);
         let tally = view.tally(|node| requesting.contains(&node));
-        unreachable.retain(|node| !view.is_open_to(*node));
+        unreachable.retain(|node| !view.exchanges_writes_with(*node));
         if !self.knows_mode(view) {
-            Some(SwitchBlocker::Contact)
+            Some(SwitchBlocker::UnknownMode)
         } else if !tally.can_switch_mode() {
             let others = view.members_without(&requesting);
-            Some(SwitchBlocker::Restarts {
-                requesting: requesting.len(),
-                missing: tally.missing(),
+            Some(SwitchBlocker::TooFewRestarts {
+                requester_count: requesting.len(),
+                missing_count: tally.missing(),
                 others,
             })
         } else if !view.hard_state.is_strong_mode() && !unreachable.is_empty() {
-            Some(SwitchBlocker::Members(unreachable))
+            Some(SwitchBlocker::UnreachableMembers(unreachable))
         } else {
-            let lacks_quorum =
-                view.hard_state.has_group() && needs_quorum(view) && !view.has_quorum();
-            lacks_quorum.then_some(SwitchBlocker::Quorum)
+            let lacks_quorum = view.hard_state.has_group()
+                && depends_on_present_voters(view)
+                && !view.has_quorum();
+            lacks_quorum.then_some(SwitchBlocker::NoQuorum)
         }
     }
 
@@ -213,12 +219,12 @@ impl Switch {
         let mut absent = view.members_without(&[]);
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));
         let awaits_restarts =
-            matches!(self.switch_blocker(view), Some(SwitchBlocker::Restarts { .. }));
+            matches!(self.switch_blocker(view), Some(SwitchBlocker::TooFewRestarts { .. }));
         let may_switch_without_absent =
             || absent.is_empty() || awaits_restarts && may_leave_out(view, &absent);
         flag_awaits_strong(view)
             && is_flag_pending(view)
-            && view.has_joined()
+            && view.has_caught_up_since_start()
             && !may_switch_without_absent()
     }
 
@@ -234,14 +240,12 @@ impl Switch {
 
     /// Makes this node's mode request once the cluster's mode is known, and withdraws it once it is no longer valid.
     /// Returns false if the node cannot act on its flag now.
-    pub(crate) fn update_request(&mut self, cx: &mut Context<'_>) -> bool {
-        if cx.view().launched().is_none()
-            || !cx.state.may(Duty::Consensus)
-            || cx.roster.is_leaving()
+    pub(crate) fn update_mode_request(&mut self, cx: &mut Context<'_>) -> bool {
+        if cx.view().launch().is_none() || !cx.state.may(Duty::Consensus) || cx.roster.is_leaving()
         {
             return false;
         }
-        let change = match (flag_change(cx.view()), flag(cx.view())) {
+        let change = match (flag_change(cx.view()), current_flag(cx.view())) {
             (FlagChange::Changed, Some(to)) if self.knows_mode(cx.view()) => {
                 if to == other_mode(cx.view()) {
                     FlagChange::Requested(ModeRequest {
@@ -275,28 +279,32 @@ impl Switch {
     /// have been away for `LEAVE_OUT_AFTER`, provided that `may_leave_out` allows it.
     pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>) {
         self.report_ignored_flag(cx);
-        let first_polled_at = *self.flag_switch.polled_since.get_or_insert(cx.now);
-        let first_requester =
-            requesters(cx.view()).into_iter().find(|node| cx.gossip.is_linked(cx.state, *node));
+        let first_polled_at = *self.flag_switch.first_polled_at.get_or_insert(cx.now);
+        let first_requester = mode_requesters(cx.view())
+            .into_iter()
+            .find(|node| cx.gossip.is_linked(cx.state, *node));
         if first_requester != Some(cx.state.config().node) {
             return;
         }
         let timeout =
             LEAVE_OUT_AFTER + cx.gossip.peers().slack.times(LEAVE_OUT_ROUND_TRIPS, cx.now);
         let stays_away = |node: &NodeId| {
-            let since = cx.roster.away_since(*node).unwrap_or(first_polled_at);
+            let since = cx.roster.absent_since(*node).unwrap_or(first_polled_at);
             !cx.gossip.is_linked(cx.state, *node) && cx.now.since(since) >= timeout
         };
-        let without = match self.switch_blocker(cx.view()) {
+        let left_out = match self.switch_blocker(cx.view()) {
             None => Vec::new(),
-            Some(SwitchBlocker::Members(nodes))
+            Some(SwitchBlocker::UnreachableMembers(nodes))
                 if nodes.iter().all(stays_away) && may_leave_out(cx.view(), &nodes) =>
             {
                 nodes
             }
             Some(_) => return,
         };
-        self.try_switch(cx, SwitchOrder { without, ..SwitchOrder::to(other_mode(cx.view())) });
+        self.try_switch(
+            cx,
+            SwitchOrder { without: left_out, ..SwitchOrder::to(other_mode(cx.view())) },
+        );
     }
 }
 
@@ -311,11 +319,11 @@ impl Switch {
 /// For example, 3 of 7 members may begin if the other 4 are resting. But 2 of 5 may not, even if the other 3 are
 /// resting, because those 3 could start again elsewhere and begin as the larger side.
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
-    let reachable = view.members_without(absent).len();
+    let reachable_count = view.members_without(absent).len();
     if view.roster.is_linked_to_majority(view.state, view.gossip, &[]) {
-        reachable > absent.len() || reachable >= RUNNING_MIN
+        reachable_count > absent.len() || reachable_count >= RUNNING_MIN
     } else {
-        reachable > absent.len() && absent.len() < RUNNING_MIN
+        reachable_count > absent.len() && absent.len() < RUNNING_MIN
     }
 }
 
@@ -329,7 +337,7 @@ pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
         // All active members are linked, but they may be a minority that has retired the rest of its cluster. Assume so
         // if they are fewer than `RUNNING_MIN`, and the retired members with a backlog outnumber them. With
         // `RUNNING_MIN` or more, assume that the retired members were only short-lived ones.
-        reachable.len() < RUNNING_MIN && view.roster.backlogged().len() > reachable.len()
+        reachable.len() < RUNNING_MIN && view.roster.backlogged_members().len() > reachable.len()
     } else {
         !may_leave_out(view, &absent)
     };
@@ -365,25 +373,26 @@ pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
 pub(crate) fn flag_declaration(view: View<'_>) -> Declaration {
     let Some(stored) = &view.hard_state.flag else { return Declaration::default() };
     let (flag, cancelled) = (stored.mode, stored.cancelled.clone());
-    Declaration { flag, request: own_request(view), cancelled, ..Declaration::default() }
+    Declaration { flag, request: own_mode_request(view), cancelled, ..Declaration::default() }
 }
 
 /// Whether this node delays its clients' requests because its flag asks for strong mode.
 pub(super) fn flag_awaits_strong(view: View<'_>) -> bool {
-    flag(view) == Some(Mode::Strong)
+    current_flag(view) == Some(Mode::Strong)
         && flag_change(view) != FlagChange::Settled
         && !view.hard_state.is_strong_mode()
 }
 
-/// Whether this node's flag has changed and is not settled, so that [`Switch::update_request`] has work to do.
+/// Whether this node's flag has changed and is not settled, so that [`Switch::update_mode_request`] has work to do.
 pub(crate) fn is_flag_pending(view: View<'_>) -> bool {
-    flag(view).is_some_and(|flag| has_changed_to(view, flag))
+    current_flag(view).is_some_and(|flag| has_changed_to(view, flag))
 }
 
 /// Cancels the mode requests that were made since the last switch, because the operator has confirmed the present mode.
 /// The other members learn the cancelled ids from this node's roster entry.
-pub(crate) fn cancel_requests(cx: &mut Context<'_>) {
-    let declarations = cx.roster.actives().filter_map(|(node, _)| cx.roster.declaration(node));
+pub(crate) fn cancel_mode_requests(cx: &mut Context<'_>) {
+    let declarations =
+        cx.roster.active_members().filter_map(|(node, _)| cx.roster.declaration(node));
     let requests =
         declarations.filter_map(|it| it.request).filter(|it| is_since_last_switch(cx.view(), it));
     let cancelled = requests.map(|request| request.id).collect();
@@ -392,8 +401,8 @@ pub(crate) fn cancel_requests(cx: &mut Context<'_>) {
 }
 
 /// Returns the `--consistency` of this start, if one was given.
-fn flag(view: View<'_>) -> Option<Mode> {
-    view.launched()?.flag
+fn current_flag(view: View<'_>) -> Option<Mode> {
+    view.launch()?.consistency_flag
 }
 
 fn flag_change(view: View<'_>) -> FlagChange {
@@ -402,11 +411,11 @@ fn flag_change(view: View<'_>) -> FlagChange {
 
 /// Whether this node's flag has changed to `mode`, and that change is not settled.
 fn has_changed_to(view: View<'_>, mode: Mode) -> bool {
-    flag(view) == Some(mode)
+    current_flag(view) == Some(mode)
         && matches!(flag_change(view), FlagChange::Changed | FlagChange::Requested(_))
 }
 
-fn own_request(view: View<'_>) -> Option<ModeRequest> {
+fn own_mode_request(view: View<'_>) -> Option<ModeRequest> {
     match flag_change(view) {
         FlagChange::Requested(request) => Some(request),
         _ => None,
@@ -430,10 +439,10 @@ fn is_valid_request(view: View<'_>, request: &ModeRequest) -> bool {
 }
 
 /// Returns the active members with a valid mode request, sorted by id.
-fn requesters(view: View<'_>) -> Vec<NodeId> {
+fn mode_requesters(view: View<'_>) -> Vec<NodeId> {
     let request = |node: NodeId| {
         if node == view.state.config().node {
-            own_request(view)
+            own_mode_request(view)
         } else {
             view.roster.declaration(node)?.request
         }
@@ -453,7 +462,7 @@ fn update_flag(cx: &mut Context<'_>, update: impl FnOnce(&mut StoredFlag)) {
 /// Writes `stored` to the journal and requests a sync, if it has changed.
 fn record_flag(cx: &mut Context<'_>, stored: StoredFlag) {
     if cx.hard_state.flag.as_ref() != Some(&stored) {
-        cx.hard_state.store_flag(stored);
+        cx.hard_state.store_consistency_flag(stored);
         cx.record_hard_state();
         cx.output.append.urgent = true;
     }

@@ -11,13 +11,15 @@
 use std::time::Duration;
 
 use super::Switch;
-use super::flag::cancel_requests;
+use super::flag::cancel_mode_requests;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, FollowUp, View};
-use crate::protocol::strong::voters::{Voters, choose_voters, is_growing, is_replaceable};
+use crate::protocol::strong::voters::{
+    Voters, can_replace_group, choose_voters, is_replacement_growing,
+};
 use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::outcome::Token;
@@ -71,12 +73,12 @@ pub(crate) struct SwitchRequest {
     /// The member that the request was forwarded to, and the id of that message.
     forwarded_to: Option<(NodeId, u64)>,
     /// How often a voter has answered the forwarded request with `Underway`.
-    underway_answers: u32,
+    underway_count: u32,
     /// Whether the request waits for the log: for an entry that was proposed for it, or for the end of a running switch
     /// that it has joined.
     pub(super) awaits_log: bool,
     /// The outcome that a voter has reported, kept until this node enters the new epoch.
-    reported: Option<Switched>,
+    reported_outcome: Option<Switched>,
     /// The progress of the check that the requested mode is already active.
     mode_check: ModeCheck,
 }
@@ -107,9 +109,9 @@ impl SwitchRequest {
             order,
             deadline,
             forwarded_to: None,
-            underway_answers: 0,
+            underway_count: 0,
             awaits_log: false,
-            reported: None,
+            reported_outcome: None,
             mode_check,
         }
     }
@@ -125,7 +127,7 @@ impl SwitchRequest {
         self.awaits_log
             || self.forwarded_to.is_some()
             || matches!(self.mode_check, ModeCheck::Proposed(_))
-            || self.reported.is_some()
+            || self.reported_outcome.is_some()
     }
 
     /// Whether the request arrived less than `age` ago.
@@ -144,10 +146,10 @@ impl SwitchRequest {
         replaces_group: bool,
     ) -> Option<Switched> {
         let ledger = &cx.hard_state.ledger;
-        let default_count =
+        let default_voter_count =
             if replaces_group { ledger.wanted as usize } else { cx.state.config().voters };
-        let count = self.order.voters.map_or(default_count, |it| it as usize);
-        let chosen = choose_voters(cx.view(), &members, count);
+        let voter_count = self.order.voters.map_or(default_voter_count, |it| it as usize);
+        let chosen = choose_voters(cx.view(), &members, voter_count);
         if self.order.dry_run {
             return Some(Switched::Possible { members, voters: chosen });
         }
@@ -155,10 +157,11 @@ impl SwitchRequest {
         // request to the most senior one that was. A request that was forwarded here is not forwarded again.
         if !chosen.contains(&cx.state.config().node)
             && !matches!(self.requester, SwitchRequester::Peer(..))
-            && let Some(senior) = chosen.first()
+            && let Some(senior_voter) = chosen.first()
         {
-            let order = SwitchOrder { voters: u32::try_from(count).ok(), ..self.order.clone() };
-            self.forward(cx, *senior, order);
+            let order =
+                SwitchOrder { voters: u32::try_from(voter_count).ok(), ..self.order.clone() };
+            self.forward(cx, *senior_voter, order);
         } else if replaces_group {
             voters.replace_group(cx)
         } else {
@@ -182,7 +185,7 @@ impl SwitchRequest {
         let voter_set = cx.hard_state.ledger.voter_set.values().copied();
         let voter = voter_set
             .filter(|node| *node != cx.state.config().node)
-            .find(|it| cx.view().is_open_to(*it));
+            .find(|it| cx.view().exchanges_writes_with(*it));
         let Some(voter) = voter else { return Some(Switched::NoQuorum) };
         self.forward(cx, voter, self.order.clone());
         None
@@ -284,17 +287,17 @@ impl Switch {
             return;
         };
         let request = waiting.swap_remove(index);
-        if outcome == Switched::Underway && request.underway_answers < UNDERWAY_RETRIES_MAX {
+        if outcome == Switched::Underway && request.underway_count < UNDERWAY_RETRIES_MAX {
             // The voter set may be changing. The next poll forwards the request again.
             return waiting.push(SwitchRequest {
                 forwarded_to: None,
-                underway_answers: request.underway_answers + 1,
+                underway_count: request.underway_count + 1,
                 ..request
             });
         }
         if outcome.epoch() > Some(epoch) {
             // Delay the answer until this node is in the new epoch, so that the client then sees the new mode.
-            return waiting.push(SwitchRequest { reported: Some(outcome), ..request });
+            return waiting.push(SwitchRequest { reported_outcome: Some(outcome), ..request });
         }
         answer_requester(cx, request.requester, outcome);
     }
@@ -303,13 +306,13 @@ impl Switch {
     /// evaluated again. If the switch was aborted, `blockers` names the members that blocked it.
     pub(super) fn finish_requests(&mut self, cx: &mut Context<'_>, blockers: &[NodeId]) {
         let (epoch, mode) = (cx.hard_state.ledger.epoch, cx.hard_state.ledger.mode());
-        let is_finished = |request: &mut SwitchRequest| match &request.reported {
+        let is_finished = |request: &mut SwitchRequest| match &request.reported_outcome {
             Some(reported) => reported.epoch() <= Some(epoch),
             None => request.awaits_log,
         };
         let finished = self.requests.waiting.extract_if(.., is_finished);
         for request in finished.collect::<Vec<_>>() {
-            let outcome = request.reported.unwrap_or(if request.order.to == mode {
+            let outcome = request.reported_outcome.unwrap_or(if request.order.to == mode {
                 Switched::Done { epoch }
             } else {
                 Switched::Aborted { epoch, nodes: blockers.to_vec() }
@@ -327,7 +330,7 @@ impl Switch {
     /// A new cluster that was started with `--consistency strong` is in eventual mode until its first switch, and its
     /// members wait for that switch. A request for eventual mode ends that wait, so its outcome is `Done` rather than
     /// `Already`.
-    fn keep_mode(
+    fn confirm_active_mode(
         &mut self,
         cx: &mut Context<'_>,
         voters: &Voters,
@@ -338,7 +341,7 @@ impl Switch {
         if order.to == Mode::Strong && !reaches_voters {
             return Switched::NoQuorum;
         }
-        let awaits_strong_start = self.is_awaited(cx.view(), voters);
+        let awaits_strong_start = self.is_strong_start_awaited(cx.view(), voters);
         if order.dry_run && awaits_strong_start {
             return Switched::Possible {
                 members: cx.view().members_without(&[]),
@@ -346,7 +349,7 @@ impl Switch {
             };
         }
         if !order.dry_run {
-            cancel_requests(cx);
+            cancel_mode_requests(cx);
         }
         if order.to == Mode::Eventual && !order.dry_run {
             self.choose_eventual_start(cx, voters);
@@ -385,31 +388,31 @@ impl Switch {
             && cx.hard_state.has_group()
             && request.mode_check != ModeCheck::Confirmed;
         if is_already_active && !needs_mode_check {
-            return Some(self.keep_mode(cx, voters, &request.order, reaches_voters));
+            return Some(self.confirm_active_mode(cx, voters, &request.order, reaches_voters));
         }
         if !is_settled {
             // A switch is running. If the request asks for the same, it waits for that switch's outcome. Otherwise it
             // is refused.
-            let refused = request.order.refused_by(ledger);
-            request.awaits_log = refused.is_none();
-            return refused;
+            let refusal = request.order.refusal_during_switch(ledger);
+            request.awaits_log = refusal.is_none();
+            return refusal;
         }
         let members = cx.view().members_without(&request.order.without);
         if to != ledger.mode()
             && to == Mode::Strong
-            && let Some(refused) = check_members(cx.view(), &request.order, &members)
+            && let Some(refusal) = check_members(cx.view(), &request.order, &members)
         {
             // A member that has only just linked counts as unreachable until its handshake is done. Wait briefly for
             // that instead of refusing.
             let timeout =
                 HANDSHAKE_TIMEOUT + cx.gossip.peers().slack.times(HANDSHAKE_ROUND_TRIPS, cx.now);
             let may_succeed_soon =
-                request.is_younger_than(timeout, cx.now) && are_handshaking(cx.view(), &refused);
-            return (!may_succeed_soon).then_some(refused);
+                request.is_younger_than(timeout, cx.now) && are_handshaking(cx.view(), &refusal);
+            return (!may_succeed_soon).then_some(refusal);
         }
         // If the voters have lost their majority in eventual mode, a new group replaces them, so that the switch need
         // not wait for them.
-        let replaces_group = to != ledger.mode() && is_replaceable(cx.view());
+        let replaces_group = to != ledger.mode() && can_replace_group(cx.view());
         if !cx.hard_state.has_group() || replaces_group {
             return request.create_group(cx, voters, members, replaces_group);
         }
@@ -428,14 +431,14 @@ impl Switch {
             request.propose_mode_check(cx);
             return None;
         }
-        // The number of voters changes first, in an entry of its own. `voters_decided` then resumes the request.
+        // The number of voters changes first, in an entry of its own. `on_voter_count_decided` then resumes the request.
         if let Some(wanted) = new_voter_count {
             let before = cx.hard_state.ledger.wanted;
             request.awaits_log = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
             return None;
         }
         // The voter set cannot change during a switch, so let a replacement group add its voters first.
-        if is_growing(cx.view()) && request.is_younger_than(GROWTH_TIMEOUT, cx.now) {
+        if is_replacement_growing(cx.view()) && request.is_younger_than(GROWTH_TIMEOUT, cx.now) {
             return None;
         }
         request.propose_switch(cx, members)
@@ -454,7 +457,7 @@ impl Switch {
 
     /// Handles a decided `Entry::Voters`. Resumes the requests that waited for this number of voters, or that used the
     /// entry as their [`ModeCheck`].
-    pub(crate) fn voters_decided(&mut self, wanted: u32) {
+    pub(crate) fn on_voter_count_decided(&mut self, wanted: u32) {
         for request in &mut self.requests.waiting {
             request.awaits_log &= request.order.voters != Some(wanted);
             if request.mode_check == ModeCheck::Proposed(wanted) {
@@ -508,13 +511,14 @@ fn check_members(view: View<'_>, order: &SwitchOrder, members: &[NodeId]) -> Opt
             return Some(Switched::NoMember { node: *node });
         }
     }
-    let nodes: Vec<_> = members.iter().copied().filter(|node| !view.is_open_to(*node)).collect();
+    let nodes: Vec<_> =
+        members.iter().copied().filter(|node| !view.exchanges_writes_with(*node)).collect();
     (!nodes.is_empty()).then_some(Switched::Unreachable { nodes })
 }
 
 /// Whether all the unreachable members are linked and only have yet to finish their handshake.
-fn are_handshaking(view: View<'_>, refused: &Switched) -> bool {
-    let Switched::Unreachable { nodes } = refused else { return false };
+fn are_handshaking(view: View<'_>, refusal: &Switched) -> bool {
+    let Switched::Unreachable { nodes } = refusal else { return false };
     nodes.iter().all(|node| view.gossip.peers().live(*node).is_some())
 }
 

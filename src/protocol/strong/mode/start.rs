@@ -42,7 +42,7 @@ const RETRY_DOUBLINGS_MAX: u32 = 6;
 /// How long a new partitioned cluster waits for further nodes, once its control shard has enough members to begin. It
 /// applies to nodes with configured peers. The control shard needs only as many nodes as a data shard has replicas.
 /// Without the wait, six nodes that start together with three replicas could form two clusters of three.
-const GATHER_TIME: Duration = Duration::from_secs(1);
+const FURTHER_NODES_WAIT: Duration = Duration::from_secs(1);
 
 /// The state of a switch that the flags request: the first switch of a cluster, or a later one (see `flag`).
 #[derive(Debug, Default)]
@@ -53,11 +53,11 @@ pub(super) struct FlagSwitch {
     pub(super) logged_warning: String,
     /// When `request_switch` (in `flag`) first ran. If the roster does not know since when a member is away, it counts
     /// as away since this time.
-    pub(super) polled_since: Option<Time>,
+    pub(super) first_polled_at: Option<Time>,
     /// Since when this member awaits the first strong epoch.
     awaits_since: Option<Time>,
     /// Since when enough members are present for the first strong epoch.
-    enough_since: Option<Time>,
+    enough_members_since: Option<Time>,
     /// The time of the last attempt to switch, and the number of retries.
     last_attempt: Option<(Time, u32)>,
     /// What the last `StrongEvent::Awaits` reported, so that it is not repeated: how many more members are needed, and
@@ -88,12 +88,14 @@ impl Switch {
 
     /// Returns what this member announces in its handshakes: that it awaits strong mode and needs a certain number of
     /// members (`Strong`), that an operator has chosen eventual mode (`Eventual`), or neither (`Untold`).
-    pub(crate) fn start(&self, view: View<'_>) -> Start {
+    pub(crate) fn announced_start(&self, view: View<'_>) -> Start {
         // `alone_after` is how long a node looks for peers before it begins strong mode alone. A node with configured
         // peers has `None`, and never begins alone.
         let members_min = if view.state.config().alone_after.is_none() { 2 } else { 1 };
-        let voters =
-            view.launched().and_then(|it| it.initial_voters).unwrap_or(view.state.config().voters);
+        let voters = view
+            .launch()
+            .and_then(|it| it.initial_voter_count)
+            .unwrap_or(view.state.config().voters);
         match view.hard_state.ledger.opened {
             None if self.flag_switch.is_declined => Start::Eventual,
             None if self.awaits_first_strong(view) => Start::Strong(voters.max(members_min)),
@@ -104,11 +106,11 @@ impl Switch {
     /// Returns how many members the starter needs, and its id. Returns `None` if neither this member nor one that it
     /// gossips with awaits strong mode. Also returns `None` once the first switch has begun or was declined.
     fn starter(&self, view: View<'_>, voters: &Voters) -> Option<(usize, NodeId)> {
-        let announced_start = |node: NodeId| match view.gossip.peers().live(node) {
-            Some(link) => link.start,
-            None => self.start(view),
+        let start_of = |node: NodeId| match view.gossip.peers().live(node) {
+            Some(link) => link.start_mode,
+            None => self.announced_start(view),
         };
-        let members_needed_by = |node: NodeId| match announced_start(node) {
+        let members_needed_by = |node: NodeId| match start_of(node) {
             Start::Strong(members) => Some((members, node)),
             _ => None,
         };
@@ -121,7 +123,7 @@ impl Switch {
     }
 
     /// Requests the first switch, if this member is the starter and enough members are linked.
-    pub(crate) fn begin_strong(&mut self, cx: &mut Context<'_>, voters: &Voters) {
+    pub(crate) fn request_first_switch(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         // Do not start while a large delta is arriving (`progress`). This node would have to finish fetching it during
         // the switch, while the clients of all members wait.
         if !self.awaits_first_strong(cx.view())
@@ -135,7 +137,7 @@ impl Switch {
         }
         let awaits_since = *self.flag_switch.awaits_since.get_or_insert(cx.now);
         if self.flag_blocker(cx.view()).is_none() {
-            // Otherwise a change of the flag is waiting for a switch, and `flag_waits_for` describes that wait.
+            // Otherwise a change of the flag is waiting for a switch, and `describe_flag_blocker` describes that wait.
             self.report_start_wait(cx, voters);
         }
         let Some((members_needed, starter)) = self.starter(cx.view(), voters) else { return };
@@ -144,14 +146,15 @@ impl Switch {
         // already have a log, and a second log could never merge with it.
         let may_be_alone =
             cx.state.config().alone_after.is_some_and(|pause| cx.now.since(awaits_since) >= pause);
-        let are_enough = members_present >= members_needed && (members_present > 1 || may_be_alone);
-        let enough_since = self.flag_switch.enough_since.unwrap_or(cx.now);
-        self.flag_switch.enough_since = are_enough.then_some(enough_since);
+        let has_enough_members =
+            members_present >= members_needed && (members_present > 1 || may_be_alone);
+        let enough_members_since = self.flag_switch.enough_members_since.unwrap_or(cx.now);
+        self.flag_switch.enough_members_since = has_enough_members.then_some(enough_members_since);
         let awaits_further_nodes = cx.state.config().shard == ShardId::CONTROL
             && cx.state.config().alone_after.is_none()
-            && cx.now.since(enough_since) < GATHER_TIME;
+            && cx.now.since(enough_members_since) < FURTHER_NODES_WAIT;
         if starter == cx.state.config().node
-            && are_enough
+            && has_enough_members
             && !awaits_further_nodes
             && self.start_waits_for(cx.view(), voters).is_empty()
         {
@@ -209,24 +212,24 @@ impl Switch {
     }
 
     /// Whether this member or a linked member awaits the first strong epoch.
-    pub(crate) fn is_awaited(&self, view: View<'_>, voters: &Voters) -> bool {
+    pub(crate) fn is_strong_start_awaited(&self, view: View<'_>, voters: &Voters) -> bool {
         self.starter(view, voters).is_some()
     }
 
     /// Returns how many more members must link before strong mode begins.
     pub(crate) fn missing_to_start(&self, view: View<'_>, voters: &Voters) -> usize {
-        let wanted = self.starter(view, voters).map_or(0, |(members, _)| members);
-        wanted.saturating_sub(gossiping_members(view).len())
+        let members_needed = self.starter(view, voters).map_or(0, |(members, _)| members);
+        members_needed.saturating_sub(gossiping_members(view).len())
     }
 
     /// Returns the members that block the first switch, because they do not exchange writes with this one in both
     /// directions.
     pub(super) fn start_waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
-        if !self.is_awaited(view, voters) {
+        if !self.is_strong_start_awaited(view, voters) {
             return Vec::new();
         }
         let members = view.members_without(&[]);
-        members.into_iter().filter(|node| !view.is_open_to(*node)).collect()
+        members.into_iter().filter(|node| !view.exchanges_writes_with(*node)).collect()
     }
 }
 
@@ -239,6 +242,9 @@ fn has_strong_mode_begun(view: View<'_>, voters: &Voters) -> bool {
 
 /// Returns this member and the members with which it exchanges writes in both directions.
 fn gossiping_members(view: View<'_>) -> BTreeSet<NodeId> {
-    let others = view.roster.actives().map(|(node, _)| node);
-    others.filter(|node| view.is_open_to(*node)).chain([view.state.config().node]).collect()
+    let others = view.roster.active_members().map(|(node, _)| node);
+    others
+        .filter(|node| view.exchanges_writes_with(*node))
+        .chain([view.state.config().node])
+        .collect()
 }

@@ -50,13 +50,13 @@ use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// How long the first voter in the voter set waits before it takes over an unfinished switch. The second waits twice as
 /// long, and so on.
-const TAKEOVER_DELAY: Duration = Duration::from_secs(3);
+const DRIVER_TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 
 /// How long a driver waits for the log to decide its `Open` or `Abort` before it acts again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// On slow links, `TAKEOVER_DELAY` and `PROPOSAL_TIMEOUT` are extended for this many round trips.
-const STEP_ROUND_TRIPS: u32 = 3;
+/// On slow links, `DRIVER_TAKEOVER_DELAY` and `PROPOSAL_TIMEOUT` are extended for this many round trips.
+const DRIVER_ROUND_TRIPS: u32 = 3;
 
 /// How long a switch may take before it is aborted.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -72,16 +72,16 @@ const DRAIN_SOURCES_MAX: usize = 16;
 const AWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A switch to strong mode, as seen by a voter. Every voter that follows the log has one, and aborts the switch when it
-/// times out. It fences, drains and opens only from `drives_at` on.
+/// times out. It fences, drains and opens only from `starts_driving_at` on.
 #[derive(Debug)]
-pub(super) struct Drive {
+pub(super) struct RunningSwitch {
     /// The strong epoch that the switch opens.
     epoch: Epoch,
     began_at: Time,
     /// When this voter starts to drive: at once if it proposed the switch, and otherwise after a takeover delay.
-    drives_at: Time,
+    starts_driving_at: Time,
     /// The fenced members' replies.
-    reports: VectorReports,
+    fence_reports: VectorReports,
     stage: Stage,
     /// When this voter last proposed `Open` or `Abort`.
     proposed_at: Option<Time>,
@@ -93,7 +93,7 @@ pub(super) struct Drive {
 #[derive(Debug, Default)]
 pub(super) struct DrainProgress {
     /// The unanswered drain request: its driver, the upcoming epoch and the base to fetch.
-    drain: Option<(NodeId, Epoch, VersionVector)>,
+    request: Option<(NodeId, Epoch, VersionVector)>,
     /// When this voter last opened rounds to fetch the base.
     fetched_at: Option<Time>,
 }
@@ -112,7 +112,7 @@ enum Stage {
 struct Draining {
     base: Digest,
     /// The hash of `base`, by which a `Drained` reply names it.
-    hash: DigestHash,
+    base_hash: DigestHash,
     /// The greatest Lamport counter of the fenced members.
     lamport: Lamport,
     /// The voters that hold the base durably, each with the fingerprint of its cells.
@@ -121,7 +121,7 @@ struct Draining {
 
 impl DrainProgress {
     pub(super) fn is_draining(&self) -> bool {
-        self.drain.is_some()
+        self.request.is_some()
     }
 }
 
@@ -131,7 +131,9 @@ impl Switch {
     /// in strong mode (`start`).
     pub(crate) fn waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
         let ledger = &view.hard_state.ledger;
-        let (Phase::Preparing { members, .. }, Some(drive)) = (&ledger.phase, &self.drive) else {
+        let (Phase::Preparing { members, .. }, Some(running_switch)) =
+            (&ledger.phase, &self.running_switch)
+        else {
             let waits_for = voters.waits_for(view);
             return if waits_for.is_empty() {
                 self.start_waits_for(view, voters)
@@ -139,10 +141,11 @@ impl Switch {
                 waits_for
             };
         };
-        let unfenced = members.iter().filter(|node| !drive.reports.contains_key(node));
-        match &drive.stage {
+        let unfenced =
+            members.iter().filter(|node| !running_switch.fence_reports.contains_key(node));
+        match &running_switch.stage {
             // Another voter drives, so this one does not know who is missing.
-            Stage::Fencing if drive.reports.is_empty() => Vec::new(),
+            Stage::Fencing if running_switch.fence_reports.is_empty() => Vec::new(),
             Stage::Fencing => unfenced.copied().collect(),
             Stage::Draining(Draining { drained, .. }) => ledger
                 .voter_set
@@ -154,7 +157,7 @@ impl Switch {
     }
 
     /// Takes the driver's next step: requests the missing fences, or aborts a switch that has timed out or cannot
-    /// finish. Returns the switch's members if this voter drives and the caller should go on to `drain` and `open`.
+    /// finish. Returns the switch's members if this voter drives and the caller should go on to `drain` and `open_if_drained`.
     pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> Option<Vec<NodeId>> {
         let Phase::Preparing { members, .. } = cx.hard_state.ledger.phase.clone() else {
             return None;
@@ -162,19 +165,23 @@ impl Switch {
         if !cx.log.follows(cx.hard_state) {
             return None;
         }
-        // After a restart the ledger has the switch, but `self.drive` must be created again.
-        if self.drive.is_none() && self.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now) {
+        // After a restart the ledger has the switch, but `self.running_switch` must be created again.
+        if self.running_switch.is_none()
+            && self.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now)
+        {
             cx.log.poll_now(cx.now);
         }
-        let drive = self.drive.as_ref()?;
-        let epoch = drive.epoch;
+        let running_switch = self.running_switch.as_ref()?;
+        let epoch = running_switch.epoch;
         // The extra time per round trip on slow links.
         let slack = cx.gossip.peers().slack.times(1, cx.now);
-        let proposal_timeout = PROPOSAL_TIMEOUT + STEP_ROUND_TRIPS * slack;
+        let proposal_timeout = PROPOSAL_TIMEOUT + DRIVER_ROUND_TRIPS * slack;
         let has_recent_proposal =
-            drive.proposed_at.is_some_and(|at| cx.now.since(at) < proposal_timeout);
-        let (transfers, deadline) =
-            (cx.state.transfers(), drive.began_at + SWITCH_TIMEOUT + SWITCH_ROUND_TRIPS * slack);
+            running_switch.proposed_at.is_some_and(|at| cx.now.since(at) < proposal_timeout);
+        let (transfers, deadline) = (
+            cx.state.transfers(),
+            running_switch.began_at + SWITCH_TIMEOUT + SWITCH_ROUND_TRIPS * slack,
+        );
         // The deadline is extended while the shard's large values are being transferred. Fenced members make no writes,
         // so any such transfer is part of the drain.
         if transfers.is_overdue(deadline, transfers.progressed_at(), cx.now) {
@@ -183,26 +190,29 @@ impl Switch {
             }
             return None;
         }
-        if drive.drives_at > cx.now || has_recent_proposal {
+        if running_switch.starts_driving_at > cx.now || has_recent_proposal {
             return None;
         }
         if self.abort_if_members_joined(cx) {
             return None;
         }
-        let drive = self.drive.as_ref()?;
-        let unfenced: Vec<_> =
-            members.iter().copied().filter(|node| !drive.reports.contains_key(node)).collect();
+        let running_switch = self.running_switch.as_ref()?;
+        let unfenced: Vec<_> = members
+            .iter()
+            .copied()
+            .filter(|node| !running_switch.fence_reports.contains_key(node))
+            .collect();
         let is_away = |node: &NodeId| {
             cx.gossip.peers().live(*node).is_none()
                 && cx
                     .roster
-                    .away_since(*node)
+                    .absent_since(*node)
                     .is_some_and(|since| cx.now.since(since) >= AWAY_TIMEOUT)
         };
-        let nodes: Vec<_> = unfenced.iter().copied().filter(is_away).collect();
-        if !nodes.is_empty() {
-            cx.output.emit_strong(StrongEvent::Away { nodes: nodes.clone() });
-            self.abort_switch(cx, nodes);
+        let away_members: Vec<_> = unfenced.iter().copied().filter(is_away).collect();
+        if !away_members.is_empty() {
+            cx.output.emit_strong(StrongEvent::Away { nodes: away_members.clone() });
+            self.abort_switch(cx, away_members);
             return None;
         }
         for node in unfenced {
@@ -216,7 +226,7 @@ impl Switch {
     /// acknowledged writes. Returns whether it aborted.
     fn abort_if_members_joined(&mut self, cx: &mut Context<'_>) -> bool {
         let nodes = unplanned_members(cx.view());
-        if nodes.is_empty() || self.drive.is_none() {
+        if nodes.is_empty() || self.running_switch.is_none() {
             return false;
         }
         cx.output.emit_strong(StrongEvent::Joined { nodes: nodes.clone() });
@@ -225,19 +235,19 @@ impl Switch {
     }
 
     /// Proposes to abort the switch, because these members block it.
-    fn abort_switch(&mut self, cx: &mut Context<'_>, nodes: Vec<NodeId>) {
-        let Some(drive) = &mut self.drive else { return };
-        drive.blockers = Some(nodes);
-        let epoch = drive.epoch;
+    fn abort_switch(&mut self, cx: &mut Context<'_>, blockers: Vec<NodeId>) {
+        let Some(running_switch) = &mut self.running_switch else { return };
+        running_switch.blockers = Some(blockers);
+        let epoch = running_switch.epoch;
         self.propose_end(cx, &Entry::Abort { epoch });
     }
 
     /// Proposes `entry`, which is the `Open` or `Abort` that ends the switch.
     fn propose_end(&mut self, cx: &mut Context<'_>, entry: &Entry<'_>) {
         if cx.log.propose_entry(cx.now, entry)
-            && let Some(drive) = &mut self.drive
+            && let Some(running_switch) = &mut self.running_switch
         {
-            drive.proposed_at = Some(cx.now);
+            running_switch.proposed_at = Some(cx.now);
         }
     }
 
@@ -247,36 +257,37 @@ impl Switch {
         cx: &mut Context<'_>,
         peer: NodeId,
         epoch: Epoch,
-        held: VersionVector,
+        vector: VersionVector,
         lamport: Lamport,
     ) {
         let Phase::Preparing { members, .. } = &cx.hard_state.ledger.phase else { return };
         let members = members.clone();
-        let Some(drive) = &mut self.drive else { return };
-        if drive.epoch != epoch
+        let Some(running_switch) = &mut self.running_switch else { return };
+        if running_switch.epoch != epoch
             || !members.contains(&peer)
-            || !matches!(drive.stage, Stage::Fencing)
+            || !matches!(running_switch.stage, Stage::Fencing)
         {
             return;
         }
-        record_report(&mut drive.reports, peer, held, lamport);
-        self.drain(cx, &members);
+        record_report(&mut running_switch.fence_reports, peer, vector, lamport);
+        self.request_drains(cx, &members);
     }
 
     /// Once all members are fenced, computes the base and asks the voters that have not drained to do so.
-    pub(crate) fn drain(&mut self, cx: &mut Context<'_>, members: &[NodeId]) {
+    pub(crate) fn request_drains(&mut self, cx: &mut Context<'_>, members: &[NodeId]) {
         let voters: Vec<_> = cx.hard_state.ledger.voter_set.values().copied().collect();
-        let Some(drive) = &mut self.drive else { return };
-        if !members.iter().all(|node| drive.reports.contains_key(node)) {
+        let Some(running_switch) = &mut self.running_switch else { return };
+        if !members.iter().all(|node| running_switch.fence_reports.contains_key(node)) {
             return;
         }
-        if let Stage::Fencing = drive.stage {
-            let (base, lamport) = merge_reports(&drive.reports);
-            let (hash, drained) = (DigestHash::of(&base), BTreeMap::new());
-            drive.stage = Stage::Draining(Draining { base: Digest(base), hash, lamport, drained });
+        if let Stage::Fencing = running_switch.stage {
+            let (base, lamport) = merge_reports(&running_switch.fence_reports);
+            let (base_hash, drained) = (DigestHash::of(&base), BTreeMap::new());
+            running_switch.stage =
+                Stage::Draining(Draining { base: Digest(base), base_hash, lamport, drained });
         }
-        let Stage::Draining(Draining { base, drained, .. }) = &drive.stage else { return };
-        let epoch = drive.epoch;
+        let Stage::Draining(Draining { base, drained, .. }) = &running_switch.stage else { return };
+        let epoch = running_switch.epoch;
         let undrained: Vec<_> = voters
             .into_iter()
             .filter(|node| members.contains(node) && !drained.contains_key(node))
@@ -294,13 +305,20 @@ impl Switch {
         cx: &mut Context<'_>,
         peer: NodeId,
         epoch: Epoch,
-        base: DigestHash,
+        drained_base_hash: DigestHash,
         fingerprint: Fingerprint,
     ) {
         let is_voter = cx.hard_state.ledger.voter_of(peer).is_some();
-        let Some(drive) = &mut self.drive else { return };
-        let Stage::Draining(Draining { hash, drained, .. }) = &mut drive.stage else { return };
-        if drive.epoch != epoch || *hash != base || !is_voter || drive.proposed_at.is_some() {
+        let Some(running_switch) = &mut self.running_switch else { return };
+        let Stage::Draining(Draining { base_hash: hash, drained, .. }) = &mut running_switch.stage
+        else {
+            return;
+        };
+        if running_switch.epoch != epoch
+            || *hash != drained_base_hash
+            || !is_voter
+            || running_switch.proposed_at.is_some()
+        {
             return;
         }
         drained.insert(peer, fingerprint);
@@ -308,14 +326,16 @@ impl Switch {
             cx.output.emit_strong(StrongEvent::Differing);
             return self.abort_switch(cx, Vec::new());
         }
-        self.open(cx);
+        self.open_if_drained(cx);
     }
 
     /// Proposes `Open` once a majority has drained. This voter must be among them, so that it knows every member
     /// that a fenced member knew of.
-    pub(crate) fn open(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn open_if_drained(&mut self, cx: &mut Context<'_>) {
         let majority = cx.hard_state.ledger.majority();
-        let Some(Drive { epoch, stage: Stage::Draining(draining), .. }) = &self.drive else {
+        let Some(RunningSwitch { epoch, stage: Stage::Draining(draining), .. }) =
+            &self.running_switch
+        else {
             return;
         };
         let Draining { base, lamport, drained, .. } = draining;
@@ -342,19 +362,19 @@ impl Switch {
         if hard_state.fenced != epoch || epoch <= cx.state.epoch() || hard_state.voter.is_none() {
             return;
         }
-        self.drain_progress.drain = Some((peer, epoch, base));
+        self.drain_progress.request = Some((peer, epoch, base));
         self.poll_drain(cx);
     }
 
     /// Fetches the base for a pending drain request, and replies once it is complete.
     pub(crate) fn poll_drain(&mut self, cx: &mut Context<'_>) {
-        let Some((peer, epoch, base)) = &self.drain_progress.drain else { return };
+        let Some((peer, epoch, base)) = &self.drain_progress.request else { return };
         let (peer, epoch) = (*peer, *epoch);
         if cx.state.may(Duty::Consensus) && cx.state.vector().covers(base) {
-            let base = DigestHash::of(base);
-            self.drain_progress.drain = None;
+            let base_hash = DigestHash::of(base);
+            self.drain_progress.request = None;
             let fingerprint = cx.state.store().clients_fingerprint();
-            let drained = StrongMessage::Drained { epoch, base, fingerprint };
+            let drained = StrongMessage::Drained { epoch, base: base_hash, fingerprint };
             return cx.defer(FollowUp::SendDurably(peer, drained));
         }
         let fetched_at = self.drain_progress.fetched_at;
@@ -382,15 +402,15 @@ impl Switch {
         let delay = if own_id == Some(*by) {
             Duration::ZERO
         } else {
-            let delay_per_rank = TAKEOVER_DELAY + peers.slack.times(STEP_ROUND_TRIPS, now);
+            let delay_per_rank = DRIVER_TAKEOVER_DELAY + peers.slack.times(DRIVER_ROUND_TRIPS, now);
             // A rank always fits in a `u32`. The fallback only has to be small enough not to overflow.
             delay_per_rank * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
         };
-        self.drive = Some(Drive {
+        self.running_switch = Some(RunningSwitch {
             epoch,
             began_at: now,
-            drives_at: now + delay,
-            reports: BTreeMap::new(),
+            starts_driving_at: now + delay,
+            fence_reports: BTreeMap::new(),
             stage: Stage::Fencing,
             proposed_at: None,
             blockers: None,
@@ -398,22 +418,26 @@ impl Switch {
         for request in &mut self.requests.waiting {
             // Several switches may have been proposed, and the log has decided this one. A request waits for its
             // outcome only if it matches this switch.
-            request.awaits_log = request.order.refused_by(ledger).is_none();
+            request.awaits_log = request.order.refusal_during_switch(ledger).is_none();
         }
         true
     }
 
     /// Records the members that caused an abort, unless this voter has proposed the abort and knows the cause already.
     pub(crate) fn record_blockers(&mut self, nodes: Vec<NodeId>) {
-        if let Some(drive) = &mut self.drive {
-            drive.blockers.get_or_insert(nodes);
+        if let Some(running_switch) = &mut self.running_switch {
+            running_switch.blockers.get_or_insert(nodes);
         }
     }
 
     /// Ends the switch in progress and answers its requests, because a new epoch has begun. In strong mode, also logs
     /// who votes.
-    pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_>) {
-        let blockers = self.drive.take().and_then(|drive| drive.blockers).unwrap_or_default();
+    pub(crate) fn on_new_epoch(&mut self, cx: &mut Context<'_>) {
+        let blockers = self
+            .running_switch
+            .take()
+            .and_then(|running_switch| running_switch.blockers)
+            .unwrap_or_default();
         self.drain_progress = DrainProgress::default();
         self.finish_requests(cx, &blockers);
         if cx.hard_state.is_strong_mode() {
@@ -453,7 +477,7 @@ pub(crate) fn receive_fence(
     // a rival replacement may still be running, and two groups must not both open this epoch. So once this member's
     // group has replaced another, it accepts a fence only from that group's voters. It asks any other sender for a
     // handshake, which settles which group survives.
-    if !cx.hard_state.ledger.replaced.is_empty() && !cx.view().votes(peer) {
+    if !cx.hard_state.ledger.replaced.is_empty() && !cx.view().is_voter(peer) {
         return cx.emit(Effect::RequestHandshake(peer));
     }
     cx.fence(epoch, &members);

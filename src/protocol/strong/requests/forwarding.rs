@@ -14,11 +14,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::in_flight::Forwarded;
+use super::in_flight::ForwardedRequest;
 use super::queue::count_fitting;
 use super::{
-    Outcome, REQUEST_TIMEOUT, ROUND_TRIPS_MAX, Refusal, Relayed, RequestContext, Requester,
-    Requests, Waiting,
+    Outcome, REQUEST_TIMEOUT, ROUND_TRIPS_MAX, Refusal, Relayed, RequestContext, RequestList,
+    Requester, Requests,
 };
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::gossip::Peers;
@@ -38,7 +38,7 @@ use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// After a voter has refused a request or stayed silent, new requests prefer other voters for this long.
-const AVOID_TIME: Duration = Duration::from_secs(1);
+const AVOID_DURATION: Duration = Duration::from_secs(1);
 
 /// The reason that a client gets for a write that was returned for lack of space, and that no other voter takes.
 const NO_SPACE: &str = "no reachable voter has space for more data; as an exception, deletes work: delete keys, or free the \
@@ -53,11 +53,11 @@ impl Requests {
             // the ticket. The router then sends the write again as a new one, unless another replica, whose reply was
             // lost, may have applied it.
             Requester::Client(token, _) if call.ticket.is_some() => {
-                self.answered.push((token, Outcome::failed(Failure::TicketUnused)))
+                self.completed_outcomes.push((token, Outcome::failed(Failure::TicketNotApplied)))
             }
             Requester::Client(..) | Requester::Late => self.to_forward.push((requester, call)),
             Requester::Peer(peer, number, _) => {
-                if let Some((_, received)) = self.received.get_mut(&peer) {
+                if let Some((_, received)) = self.received_numbers.get_mut(&peer) {
                     received.is_returning = true;
                 }
                 self.peer_outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
@@ -74,14 +74,20 @@ impl Requests {
         }
     }
 
-    /// Tells the requester that the log has ignored its call, because the call's term had ended. `current` is the
+    /// Tells the requester that the log has ignored its call, because the call's term had ended. `current_author` is the
     /// call's node with its present term. A forwarded call is returned with that term and without its ticket, so that
     /// its sender can send it as a new one.
-    pub(crate) fn return_void(&mut self, requester: Requester, call: Call, current: Author) {
+    pub(crate) fn return_ignored_call(
+        &mut self,
+        requester: Requester,
+        call: Call,
+        current_author: Author,
+    ) {
         let Requester::Peer(peer, number, _) = requester else {
-            return self.answer(requester, Outcome::failed(Failure::Void(current.term)));
+            return self
+                .answer(requester, Outcome::failed(Failure::TermEnded(current_author.term)));
         };
-        let call = Call { ticket: None, author: Some(current), ..call };
+        let call = Call { ticket: None, author: Some(current_author), ..call };
         self.peer_outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
     }
 
@@ -90,7 +96,7 @@ impl Requests {
     ///
     /// The log applies a ticket only in the ticket's epoch. So the ledger now says for certain whether the write was
     /// applied, even if the voter that first got it is lost.
-    pub(crate) fn settle_expired_ticket(
+    pub(crate) fn resolve_expired_ticket(
         &mut self,
         cx: &mut RequestContext<'_>,
         requester: Requester,
@@ -98,19 +104,21 @@ impl Requests {
     ) -> Option<Call> {
         let ledger = &cx.hard_state.ledger;
         // `opened` describes the last strong epoch.
-        let ended = ledger
+        let ended_epoch = ledger
             .opened
             .as_ref()
             .filter(|opened| opened.epoch.0.checked_add(1) == Some(ledger.epoch.0));
-        let Some((ticket, ended)) =
-            call.ticket.zip(ended).filter(|(ticket, ended)| ticket.epoch == ended.epoch)
+        let Some((ticket, ended_epoch)) = call
+            .ticket
+            .zip(ended_epoch)
+            .filter(|(ticket, ended_epoch)| ticket.epoch == ended_epoch.epoch)
         else {
             return Some(call);
         };
         match requester {
             // The log has applied the write, or its sender has abandoned the ticket.
-            _ if !ended.extension.sessions.is_unused(ticket) => {
-                let (outcome, _) = self.replies.cached_reply(ticket);
+            _ if !ended_epoch.extension.sessions.is_unused(ticket) => {
+                let (outcome, _) = self.reply_cache.cached_reply(ticket);
                 self.answer(requester, outcome)
             }
             // The write was not applied, and no copy of it can be any more. So its sender may send it as a new one.
@@ -129,30 +137,30 @@ impl Requests {
         log: &Log,
     ) -> Vec<NodeId> {
         let links = hard_state.ledger.voter_set.values().filter_map(|node| peers.live(*node));
-        let nearest = links.map(|link| link.round_trip).min().unwrap_or_default();
+        let shortest_round_trip = links.map(|link| link.round_trip).min().unwrap_or_default();
         let rank = |(voter, node): (&Voter, &NodeId)| {
-            // Skip a voter that sends no data (`withholds`), because it is resyncing or has late writes.
-            let link = peers.live(*node).filter(|link| !link.withholds)?;
+            // Skip a voter that sends no data (`withholds_data`), because it is resyncing or has late writes.
+            let link = peers.live(*node).filter(|link| !link.withholds_data)?;
             // A voter drops this node's requests until a handshake has told it this node's current origin.
-            let may_drop = !peers.knows(*node, state.config().origin);
+            let may_drop_requests = !peers.knows_us_as(*node, state.config().origin);
             // Late writes have no ticket, so they cannot be repeated at a second voter. They must not go to one that
             // may drop them.
-            if hard_state.has_late_writes && may_drop {
+            if hard_state.has_late_writes && may_drop_requests {
                 return None;
             }
-            let is_avoided = self.avoided.contains(*node, state.now());
+            let is_avoided = self.avoided_voters.contains(*node, state.now());
             // Prefer the voter that already has this member's requests in flight. Requests to another voter could
             // overtake those.
-            let is_not_current = is_avoided || self.forwarded.target() != Some(*node);
+            let is_not_target = is_avoided || self.forwarded.target() != Some(*node);
             // A voter that has never reported progress may not follow the log yet.
             let has_not_reported = log.progress_of(*voter).is_none();
-            let is_far = is_clearly_longer(link.round_trip, nearest);
+            let is_far = is_clearly_longer(link.round_trip, shortest_round_trip);
             // Voters are sorted by this tuple, and `false` sorts before `true`. So the most serious drawback is listed
             // first.
             let drawbacks = (
-                may_drop,
+                may_drop_requests,
                 is_avoided,
-                is_not_current,
+                is_not_target,
                 !link.accepts_writes,
                 !link.sends_writes,
                 has_not_reported,
@@ -176,13 +184,15 @@ impl Requests {
     fn requeue_returned(&mut self, cx: &mut RequestContext<'_>) -> bool {
         if self.returned.is_empty() {
             if self.forwarded.is_empty() {
-                self.returned_since = None;
+                self.all_returned_since = None;
             }
             return true;
         }
         let is_best_voter_avoided = || {
             let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
-            voters.first().is_some_and(|best| self.avoided.needs_backoff(*best, cx.state.now()))
+            voters
+                .first()
+                .is_some_and(|best| self.avoided_voters.needs_backoff(*best, cx.state.now()))
         };
         if !self.forwarded.is_empty() || cx.hard_state.is_strong_mode() && is_best_voter_avoided() {
             return false;
@@ -198,14 +208,14 @@ impl Requests {
         &mut self,
         cx: &mut RequestContext<'_>,
         service: ServiceState,
-    ) -> Waiting {
+    ) -> RequestList {
         self.end_run();
         if !self.requeue_returned(cx) || self.to_forward.is_empty() {
             return Vec::new();
         }
-        let sends_late = cx.hard_state.has_late_writes && cx.hard_state.is_strong_mode();
-        let forwards = service == ServiceState::Forward && !cx.awaits_handshakes(service);
-        if self.forwarded.is_empty() && !forwards && !sends_late {
+        let sends_late_writes = cx.hard_state.has_late_writes && cx.hard_state.is_strong_mode();
+        let should_forward = service == ServiceState::Forward && !cx.awaits_handshakes(service);
+        if self.forwarded.is_empty() && !should_forward && !sends_late_writes {
             // The service state has changed since these requests were queued.
             return self.to_forward.take_all();
         }
@@ -231,7 +241,7 @@ impl Requests {
     /// Sends one message of numbered calls. If that voter has been returning this member's requests, `anew` tells it to
     /// accept them again.
     fn send_calls(&mut self, cx: &mut RequestContext<'_>, to: NodeId, calls: Vec<(u64, Call)>) {
-        let anew = self.returned_by.remove(&to);
+        let anew = self.returning_voters.remove(&to);
         cx.log.send_message(cx.state, to, StrongMessage::Forward { calls, anew }, cx.output);
     }
 
@@ -247,7 +257,7 @@ impl Requests {
         // `fail_over` resends it.
         if outcome == Relayed::Refused(Refusal::NoQuorum) {
             let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
-            if self.forwarded.redirect(cx, peer, number, &voters) {
+            if self.forwarded.close_for_retry_elsewhere(cx, peer, number, &voters) {
                 cx.log.poll_now(cx.now);
             }
         }
@@ -262,29 +272,33 @@ impl Requests {
             cx.state.raise_lamport(stamp.lamport);
         }
         // If a call comes back with another term, the log has ignored it because its term had ended (see
-        // `return_void`). It must be sent again in the new term. A router does that for its own requests, and this
+        // `return_ignored_call`). It must be sent again in the new term. A router does that for its own requests, and this
         // member for all others.
         if let (Some(request), Relayed::Returned(call)) = (&finished_request, &outcome)
-            && let Some(current) = call.author.filter(|author| Some(*author) != request.author())
+            && let Some(current_author) =
+                call.author.filter(|author| Some(*author) != request.author())
         {
             if request.is_routed {
-                self.answer(request.requester, Outcome::failed(Failure::Void(current.term)));
+                self.answer(
+                    request.requester,
+                    Outcome::failed(Failure::TermEnded(current_author.term)),
+                );
             } else {
-                self.terms.raise_own_term(cx.state, current.term);
+                self.terms.raise_own_term(cx.state, current_author.term);
                 self.keep_returned(number, request, call.clone());
             }
             return false;
         }
         let is_returned = matches!(outcome, Relayed::Returned(_));
         // On slow links, allow for one more round trip.
-        let avoid_until = cx.now + AVOID_TIME + cx.peers.slack.times(1, cx.now);
+        let avoid_until = cx.now + AVOID_DURATION + cx.peers.slack.times(1, cx.now);
         if is_returned || matches!(outcome, Relayed::Refused(Refusal::Busy | Refusal::NoQuorum)) {
-            self.avoided.record_refusal(peer, avoid_until);
+            self.avoided_voters.record_refusal(peer, avoid_until);
         }
         if !is_returned {
-            self.returned_since = None;
+            self.all_returned_since = None;
         }
-        let is_first_return = is_returned && self.returned_by.insert(peer);
+        let is_first_return = is_returned && self.returning_voters.insert(peer);
         let Some(request) = finished_request else { return is_first_return };
         // The voter has no disk space for this write.
         if matches!(&outcome, Relayed::Returned(call) if call.lacks_space) {
@@ -292,10 +306,10 @@ impl Requests {
             // The write now goes to the other voters in turn. Each attempt may take as long as this one, so avoid this
             // voter for that many attempts. Otherwise a large write could come back to it before it has tried all.
             let time_to_try_all = cx.now.since(request.sent_at) * voters.len() as u32;
-            self.avoided.record_lack_of_space(peer, avoid_until + time_to_try_all);
+            self.avoided_voters.record_lack_of_space(peer, avoid_until + time_to_try_all);
             // Voters that are not avoided rank first. So if the best one is avoided, no other is left to try.
-            if voters.first().is_none_or(|best| self.avoided.contains(*best, cx.now)) {
-                self.returned_since = None;
+            if voters.first().is_none_or(|best| self.avoided_voters.contains(*best, cx.now)) {
+                self.all_returned_since = None;
                 self.answer(
                     request.requester,
                     Outcome::failed(Failure::Unwritable(NO_SPACE.to_owned())),
@@ -308,7 +322,7 @@ impl Requests {
         // timeout, give the client an error.
         match outcome {
             Relayed::Returned(call)
-                if cx.now.since(*self.returned_since.get_or_insert(cx.now)) < timeout =>
+                if cx.now.since(*self.all_returned_since.get_or_insert(cx.now)) < timeout =>
             {
                 self.keep_returned(number, &request, call);
             }
@@ -321,7 +335,7 @@ impl Requests {
 
     /// Keeps a returned call, which has had no effect, to be sent as a new request. Its ticket is removed. So is its
     /// author, unless a router has set it: this member's own calls get its current term when they are sent.
-    fn keep_returned(&mut self, number: u64, request: &Forwarded, call: Call) {
+    fn keep_returned(&mut self, number: u64, request: &ForwardedRequest, call: Call) {
         let author = request.author().filter(|_| request.is_routed);
         let call = Call { ticket: None, author, lacks_space: false, ..call };
         self.returned.insert(number, (request.sent_at, (request.requester, call)));
@@ -337,7 +351,7 @@ impl Requests {
         if self.disk == Disk::LowSpace && cx.state.level().get() >= LEVEL_29 {
             for (_, outcome) in self.peer_outcomes.values_mut().flatten() {
                 if let Relayed::Returned(call) = outcome {
-                    call.lacks_space = Task::needs_space(&call.operation);
+                    call.lacks_space = Task::needs_disk_space(&call.operation);
                 }
             }
         }
@@ -380,7 +394,7 @@ impl Requests {
     pub(crate) fn on_link_down(&mut self, cx: &mut RequestContext<'_>, peer: NodeId) {
         self.terms.link_down(cx, peer);
         self.peer_outcomes.remove(&peer);
-        self.avoided.remove(peer);
+        self.avoided_voters.remove(peer);
         self.forwarded.on_voter_lost(peer);
         self.fail_over(cx);
     }
@@ -396,7 +410,7 @@ impl Requests {
             self.forwarded.reset_silence(cx.now);
         }
         // The target is the voter that was asked last.
-        let is_target_silent = self.forwarded.silent_at(cx).is_some_and(|at| at <= cx.now);
+        let is_target_silent = self.forwarded.silence_deadline(cx).is_some_and(|at| at <= cx.now);
         let silent_voter = self.forwarded.target().filter(|_| is_target_silent);
         let mut is_resend_due = is_target_silent || self.forwarded.is_oldest_stalled_elsewhere(cx);
         // If a voter is slow, resend once. Then keep resending while any request is *stranded*, which means that no
@@ -406,28 +420,31 @@ impl Requests {
             // Each voter gets a request only once. A voter that has not had this node's handshake would probably drop
             // the request and waste that attempt, so it is asked only for stranded requests.
             let is_last_resort = self.forwarded.has_stranded();
-            voters
-                .retain(|voter| is_last_resort || cx.peers.knows(*voter, cx.state.config().origin));
+            voters.retain(|voter| {
+                is_last_resort || cx.peers.knows_us_as(*voter, cx.state.config().origin)
+            });
             voters.sort_by_key(|voter| Some(*voter) == silent_voter);
             let Some((to, messages)) = self.forwarded.resend(cx, &voters) else { break };
             if let Some(voter) = silent_voter {
-                self.avoided.record_refusal(voter, cx.now + AVOID_TIME);
+                self.avoided_voters.record_refusal(voter, cx.now + AVOID_DURATION);
             }
             messages.for_each(|calls| self.send_calls(cx, to, calls));
         }
-        if let Some(at) = self.forwarded.silent_at(cx) {
+        if let Some(at) = self.forwarded.silence_deadline(cx) {
             cx.log.poll_by(cx.now, at);
         }
-        let failed = self.forwarded.take_failed(cx, self.held_progress_at);
+        let failed = self.forwarded.take_failed(cx, self.transfer_progress_at);
         // A failed write may still be applied by a voter that did not answer. The client's later requests must not
         // overtake it, so refuse those that would be sent next: the ones that were sent together with the write and
         // returned, and the ones that did not fit into its message.
         let in_doubt = failed.iter().filter(|request| request.may_have_written());
         let messages =
             BTreeSet::from_iter(in_doubt.map(|request| (request.message_id, request.sent_at)));
-        for (message_id, sent) in messages {
-            let returned = self.returned.extract_if(.., |_, (sent_at, _)| *sent_at == sent);
-            let mut later_requests: Waiting = returned.map(|(_, (_, request))| request).collect();
+        for (message_id, message_sent_at) in messages {
+            let returned =
+                self.returned.extract_if(.., |_, (sent_at, _)| *sent_at == message_sent_at);
+            let mut later_requests: RequestList =
+                returned.map(|(_, (_, request))| request).collect();
             later_requests.extend(self.to_forward.take_overflow(message_id));
             self.refuse_all(later_requests, Refusal::Busy);
         }
@@ -445,7 +462,7 @@ impl Requests {
 
     /// Accepts a member's requests again, after it has shown with `anew` that it knows of the returned ones.
     pub(crate) fn stop_returning(&mut self, peer: NodeId) {
-        if let Some((_, received)) = self.received.get_mut(&peer) {
+        if let Some((_, received)) = self.received_numbers.get_mut(&peer) {
             received.is_returning = false;
         }
     }

@@ -8,7 +8,7 @@
 //! The reads of a run (the requests that one client has submitted together) must not see the data go back in time. A
 //! voter answers a run from one state, but long replies travel in several messages. Suppose that reads 1 and 2 went to
 //! voters A and B. If the member took read 1 from A and read 2 from B, read 2 could show an older state. So once A has
-//! answered one read of the run, the member ignores B's replies to the others (`pin_run`). It may still send the later
+//! answered one read of the run, the member ignores B's replies to the others (`pin_run_to_voter`). It may still send the later
 //! reads to a third voter, because that voter is asked after A's reply and has a state at least as new.
 //!
 //! A *term* here is not Raft's. It is a number that each request gets from its client's node. When that node gives up a
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::{SmallVec, smallvec};
 
-use super::queue::size;
+use super::queue::request_bytes;
 use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext, Requester, may_write};
 use crate::protocol::model::hedge_delay::{HEDGE_DELAY_MIN, HedgeDelay};
 use crate::protocol::model::id::NodeId;
@@ -36,7 +36,7 @@ use crate::protocol::wire::ticket::{Issuer, Ticket};
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     /// The requests, by the number under which they were sent.
-    requests: BTreeMap<u64, Forwarded>,
+    requests: BTreeMap<u64, ForwardedRequest>,
     /// The total size of the requests' encoded operations.
     bytes: usize,
     last_number: u64,
@@ -45,12 +45,12 @@ pub(super) struct InFlight {
     target: Option<(NodeId, Time)>,
     /// How long replies have recently taken. It determines how long the target may be silent before the next voter is
     /// asked.
-    reply_time: HedgeDelay,
+    hedge_delay: HedgeDelay,
 }
 
 /// One forwarded request.
 #[derive(Debug)]
-pub(super) struct Forwarded {
+pub(super) struct ForwardedRequest {
     pub(super) requester: Requester,
     call: Call,
     /// Whether the request came from the router of a partitioned cluster. If the request's term ends, the router
@@ -80,7 +80,7 @@ enum Attempt {
     Lost,
 }
 
-impl Forwarded {
+impl ForwardedRequest {
     /// The client's node, with the term in which it sent the request (see `terms`).
     pub(super) fn author(&self) -> Option<Author> {
         self.call.author
@@ -92,7 +92,7 @@ impl Forwarded {
     }
 
     /// When a voter was last known to be working on this request, which has `number`.
-    fn pending_at(&self, cx: &RequestContext<'_>, number: u64) -> Option<Time> {
+    fn last_progress_at(&self, cx: &RequestContext<'_>, number: u64) -> Option<Time> {
         let times =
             self.attempts.iter().map(|(voter, _)| cx.state.transfers().pending_at(*voter, number));
         times.max().flatten()
@@ -101,7 +101,7 @@ impl Forwarded {
     /// Whether `deadline` has passed, including any extension because a voter is still working on the request.
     fn is_overdue(&self, cx: &RequestContext<'_>, number: u64, deadline: Time) -> bool {
         deadline <= cx.now
-            && cx.state.transfers().is_overdue(deadline, self.pending_at(cx, number), cx.now)
+            && cx.state.transfers().is_overdue(deadline, self.last_progress_at(cx, number), cx.now)
     }
 
     fn has_attempt(&self, attempt: Attempt) -> bool {
@@ -110,18 +110,18 @@ impl Forwarded {
 
     /// Whether this is a read that is not pipelined behind a write (`in_order`). A voter answers such a read by a
     /// quorum query, not through the log.
-    fn is_query(&self) -> bool {
+    fn is_quorum_read(&self) -> bool {
         !self.is_write && !self.call.in_order
     }
 
     /// If this is a query, closes the open attempts at all voters but `voter`. Returns whether there were any.
     fn await_only(&mut self, voter: NodeId) -> bool {
-        if !self.is_query() {
+        if !self.is_quorum_read() {
             return false;
         }
         let mut was_awaited = false;
-        for (asked, attempt) in &mut self.attempts {
-            if *asked != voter && *attempt == Attempt::Open {
+        for (asked_voter, attempt) in &mut self.attempts {
+            if *asked_voter != voter && *attempt == Attempt::Open {
                 *attempt = Attempt::Closed;
                 was_awaited = true;
             }
@@ -132,7 +132,7 @@ impl Forwarded {
     /// Whether the request is safe to repeat, and has not been sent to `voter` yet. A batch of late writes has no
     /// ticket and is never repeated here, because `LateWrites` retries it.
     fn can_repeat_at(&self, voter: NodeId) -> bool {
-        (self.call.ticket.is_some() || self.is_query() && !self.is_overtaken)
+        (self.call.ticket.is_some() || self.is_quorum_read() && !self.is_overtaken)
             && self.attempts.iter().all(|(asked, _)| *asked != voter)
     }
 
@@ -203,7 +203,7 @@ impl InFlight {
         requests: Vec<(Requester, Call)>,
     ) -> Vec<(u64, Call)> {
         let message_id = self.next_number(state);
-        let is_large = requests.iter().map(size).sum::<usize>() > LARGE_BYTES;
+        let is_large = requests.iter().map(request_bytes).sum::<usize>() > LARGE_BYTES;
         if self.target() != Some(voter) {
             self.target = Some((voter, now));
         }
@@ -231,7 +231,7 @@ impl InFlight {
             let (sent_at, attempts) = (now, smallvec![(voter, Attempt::Open)]);
             self.requests.insert(
                 number,
-                Forwarded {
+                ForwardedRequest {
                     requester,
                     call: call.clone(),
                     is_routed,
@@ -249,10 +249,10 @@ impl InFlight {
     }
 
     /// The time from which the target counts as silent, unless a reply arrives before.
-    pub(super) fn silent_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
+    pub(super) fn silence_deadline(&self, cx: &RequestContext<'_>) -> Option<Time> {
         let (voter, since) = self.target.filter(|_| !self.is_empty())?;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
-        Some(since + self.reply_time.limit(round_trip + cx.state.transfers().queue_delay(cx.now)))
+        Some(since + self.hedge_delay.limit(round_trip + cx.state.transfers().queue_delay(cx.now)))
     }
 
     /// Whether any request is stranded, which means that it has no open attempt and so awaits no reply.
@@ -278,7 +278,7 @@ impl InFlight {
             self.requests.values().filter(|request| request.can_repeat_now_at(cx, voter));
         let due_messages = BTreeSet::from_iter(due_requests.map(|request| request.message_id));
         let mut messages = BTreeMap::<_, Vec<_>>::new();
-        let has_ages = cx.state.level().get() >= LEVEL_29;
+        let may_send_age = cx.state.level().get() >= LEVEL_29;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
         for (number, request) in self.requests.iter_mut().filter(|(_, request)| {
             due_messages.contains(&request.message_id) && request.can_repeat_at(voter)
@@ -291,7 +291,7 @@ impl InFlight {
             // machine was paused. The write is resent to voter B, which answers from its reply cache. Without the
             // check, the client would rely on a key that expires early.
             let arrived_at =
-                request.requester.arrived_at().filter(|_| has_ages && request.is_write);
+                request.requester.arrived_at().filter(|_| may_send_age && request.is_write);
             let age = arrived_at.map(|at| cx.now.since(at) + round_trip);
             let call = Call { age, ..request.call.clone() };
             messages.entry(request.message_id).or_default().push((*number, call));
@@ -302,7 +302,7 @@ impl InFlight {
     /// Handles the reply that `voter` has no quorum. Another of `voters` may have one. If the request can go to one of
     /// them, and less than half of its timeout has passed, this closes the attempt and returns true. A later `resend`
     /// then picks the request up.
-    pub(super) fn redirect(
+    pub(super) fn close_for_retry_elsewhere(
         &mut self,
         cx: &RequestContext<'_>,
         voter: NodeId,
@@ -324,7 +324,7 @@ impl InFlight {
         voter: NodeId,
         number: u64,
         reply: &Relayed,
-    ) -> Option<Forwarded> {
+    ) -> Option<ForwardedRequest> {
         let request = self.requests.get_mut(&number)?;
         let end_state = if *reply == Relayed::Refused(Refusal::Unknown) {
             Attempt::Lost
@@ -335,8 +335,8 @@ impl InFlight {
         let may_still_execute = request.has_attempt(Attempt::Open)
             || request.is_write && request.has_attempt(Attempt::Lost);
         let is_final = match reply {
-            // A query's result counts only from a voter that is still awaited; see `pin_run`.
-            Relayed::Executed { .. } if request.is_query() => was_open,
+            // A query's result counts only from a voter that is still awaited; see `pin_run_to_voter`.
+            Relayed::Executed { .. } if request.is_quorum_read() => was_open,
             // The log applies a write once, so its result counts from any voter that was asked.
             Relayed::Executed { .. } => request.attempts.iter().any(|(asked, _)| *asked == voter),
             // The voter has handed the call back unexecuted, and without its ticket. It removes the ticket only if the
@@ -354,13 +354,13 @@ impl InFlight {
             let was_slow =
                 matches!(request.attempts[..], [(first_voter, _), _, ..] if first_voter == voter);
             let waited = if was_slow { now.since(request.sent_at) } else { now.since(*since) };
-            self.reply_time.observe(waited);
+            self.hedge_delay.observe(waited);
             *since = now;
         }
         self.bytes -= request.call.operation.len();
         let request = self.requests.remove(&number)?;
-        if request.is_query() && matches!(reply, Relayed::Executed { .. }) {
-            self.pin_run(voter, number, &request);
+        if request.is_quorum_read() && matches!(reply, Relayed::Executed { .. }) {
+            self.pin_run_to_voter(voter, number, &request);
         }
         Some(request)
     }
@@ -370,8 +370,8 @@ impl InFlight {
     ///
     /// One loop walks back through the run's earlier reads, and one forward through its later reads. Each stops at the
     /// first read that an earlier call has already dealt with, since that call has also dealt with those beyond it.
-    fn pin_run(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
-        let is_of_run = |request: &Forwarded| {
+    fn pin_run_to_voter(&mut self, voter: NodeId, number: u64, read: &ForwardedRequest) {
+        let is_of_run = |request: &ForwardedRequest| {
             (request.message_id, request.call.run) == (read.message_id, read.call.run)
         };
         let earlier = self.requests.range_mut(..number).rev().map(|(_, request)| request);
@@ -385,7 +385,7 @@ impl InFlight {
         let was_resent = read.attempts.len() > 1;
         let later = self.requests.range_mut(number..).map(|(_, request)| request);
         for request in later.take_while(|request| is_of_run(request) && was_resent) {
-            if request.is_query() && !request.await_only(voter) {
+            if request.is_quorum_read() && !request.await_only(voter) {
                 break;
             }
         }
@@ -397,7 +397,7 @@ impl InFlight {
     /// A may have a quorum by now, so a small request without an open attempt may go to A again. It gets a new number
     /// for that, because A would drop the old one as a duplicate.
     pub(super) fn on_voter_lost(&mut self, voter: NodeId) {
-        let end_attempt_and_check_resend = |_: &u64, request: &mut Forwarded| {
+        let end_attempt_and_check_resend = |_: &u64, request: &mut ForwardedRequest| {
             request.end_attempt(voter, Attempt::Lost)
                 && !request.is_large
                 && !request.has_attempt(Attempt::Open)
@@ -418,7 +418,7 @@ impl InFlight {
     }
 
     /// Whether the oldest request has waited at least [`HEDGE_DELAY_MIN`] at another voter than the target, and could
-    /// be repeated at the target. `silent_at` would miss that, because the target's replies to newer requests keep
+    /// be repeated at the target. `silence_deadline` would miss that, because the target's replies to newer requests keep
     /// restarting its timer.
     pub(super) fn is_oldest_stalled_elsewhere(&self, cx: &RequestContext<'_>) -> bool {
         let oldest = self
@@ -432,33 +432,34 @@ impl InFlight {
     }
 
     /// When a voter was last known to be working on this member's batch of late writes.
-    pub(super) fn late_pending_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
-        let is_late = |request: &Forwarded| matches!(request.requester, Requester::Late);
+    pub(super) fn late_batch_progress_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
+        let is_late = |request: &ForwardedRequest| matches!(request.requester, Requester::Late);
         let (number, late) = self.requests.iter().find(|(_, request)| is_late(request))?;
-        late.pending_at(cx, *number)
+        late.last_progress_at(cx, *number)
     }
 
     /// Removes and returns the requests that have no open attempt, or whose deadline has passed.
     ///
     /// A client's write normally has a shorter deadline than other requests, so that `UNKNOWN` arrives before the
-    /// client times out by itself (`Requester::doubt_deadline`). A write that first had to wait long for a transfer
-    /// keeps the ordinary deadline. `held_progress_at` is when that transfer last made progress.
+    /// client times out by itself (`Requester::unknown_outcome_deadline`). A write that first had to wait long for a transfer
+    /// keeps the ordinary deadline. `transfer_progress_at` is when that transfer last made progress.
     pub(super) fn take_failed(
         &mut self,
         cx: &RequestContext<'_>,
-        held_progress_at: Option<Time>,
-    ) -> Vec<Forwarded> {
+        transfer_progress_at: Option<Time>,
+    ) -> Vec<ForwardedRequest> {
         // The extra time for slow links: what the slowest link's round trip takes beyond the time that the fixed
         // timeouts allow for, once for each round trip that a request may need.
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let failed = self.requests.extract_if(.., |number, request| {
             // A read that is pipelined behind a write gets the write's shorter deadline too, because their client waits
             // for all replies of its pipeline.
-            let doubt_deadline = request
+            let unknown_outcome_deadline = request
                 .requester
-                .doubt_deadline(request.sent_at, held_progress_at)
-                .filter(|_| !request.is_query());
-            let deadline = doubt_deadline.unwrap_or(request.sent_at + REQUEST_TIMEOUT) + slack;
+                .unknown_outcome_deadline(request.sent_at, transfer_progress_at)
+                .filter(|_| !request.is_quorum_read());
+            let deadline =
+                unknown_outcome_deadline.unwrap_or(request.sent_at + REQUEST_TIMEOUT) + slack;
             !request.has_attempt(Attempt::Open) || request.is_overdue(cx, *number, deadline)
         });
         failed

@@ -22,7 +22,7 @@ use crate::protocol::wire::outcome::{Outcome, Refusal};
 
 /// A TTL start that needs confirmation, and the time at which this voter proposed the call's entry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Lease {
+pub(crate) struct TtlStartCheck {
     pub(crate) start: WallTime,
     pub(crate) proposed_at: Time,
     /// Whether the call is a repeat, so that an earlier copy of it has set the TTL.
@@ -32,32 +32,33 @@ pub(crate) struct Lease {
 /// The replies that wait, in the order of the log.
 pub(super) type UnconfirmedReplies = VecDeque<UnconfirmedReply>;
 
-/// An outcome that waits for its own `lease` to be confirmed. Without a lease, it only waits for the outcomes before
+/// An outcome that waits for its own `ttl_check` to be confirmed. Without a lease, it only waits for the outcomes before
 /// it.
 #[derive(Debug)]
 pub(super) struct UnconfirmedReply {
     requester: Requester,
     outcome: Outcome,
-    lease: Option<Lease>,
+    ttl_check: Option<TtlStartCheck>,
     applied_at: Time,
 }
 
 impl Requests {
-    /// Delivers the outcome of a call that was applied `now`, once its `lease` is confirmed.
+    /// Delivers the outcome of a call that was applied `now`, once its `ttl_check` is confirmed.
     pub(crate) fn answer_applied(
         &mut self,
         now: Time,
         requester: Requester,
         outcome: Outcome,
-        lease: Option<Lease>,
+        ttl_check: Option<TtlStartCheck>,
     ) {
         // A reply that publishes pub/sub messages waits behind earlier unconfirmed replies, so that the messages keep
         // the order of the log.
-        if lease.is_some() || outcome.effects.is_some() && !self.unconfirmed.is_empty() {
-            self.unconfirmed.push_back(UnconfirmedReply {
+        if ttl_check.is_some() || outcome.effects.is_some() && !self.unconfirmed_replies.is_empty()
+        {
+            self.unconfirmed_replies.push_back(UnconfirmedReply {
                 requester,
                 outcome,
-                lease,
+                ttl_check,
                 applied_at: now,
             });
         } else {
@@ -67,32 +68,37 @@ impl Requests {
 
     /// Delivers the waiting replies in order: the outcome if the clocks confirm its TTL start, and `UNKNOWN` if they
     /// refute it or the deadline has passed. Stops at the first reply that needs more readings, and requests them.
-    pub(crate) fn confirm_leases(&mut self, cx: &mut RequestContext<'_>) {
+    pub(crate) fn confirm_ttl_starts(&mut self, cx: &mut RequestContext<'_>) {
         let now = cx.state.now();
         let mut cached_voters_time: Option<((Time, Time), _)> = None;
-        while let Some(reply) = self.unconfirmed.pop_front() {
-            let UnconfirmedReply { requester, lease, applied_at, .. } = reply;
-            let Some((lease, arrived_at)) = lease.zip(requester.arrived_at()) else {
+        while let Some(reply) = self.unconfirmed_replies.pop_front() {
+            let UnconfirmedReply { requester, ttl_check, applied_at, .. } = reply;
+            let Some((ttl_check, arrived_at)) = ttl_check.zip(requester.arrived_at()) else {
                 self.answer(requester, reply.outcome);
                 continue;
             };
             // The calls of one entry share the readings, so compute the voters' time once per entry.
-            let entry_times = (lease.proposed_at, applied_at);
+            let entry_times = (ttl_check.proposed_at, applied_at);
             cached_voters_time.take_if(|(cached_times, _)| *cached_times != entry_times);
             let (_, voters_time) = *cached_voters_time.get_or_insert_with(|| {
                 (
                     entry_times,
-                    cx.log.time.majority_time_after(cx.state, cx.peers, cx.hard_state, entry_times),
+                    cx.log.time.majority_time_for_check(
+                        cx.state,
+                        cx.peers,
+                        cx.hard_state,
+                        entry_times,
+                    ),
                 )
             });
             // The start may lie as far in the past as the age that is passed here. Unless the call is a repeat, this
             // voter chose the start when it proposed the entry, so the age counts from then. Counting from the
             // request's arrival would add its time in the queue, and a pause of about that length would go unnoticed.
             let is_confirmed = voters_time.is_some_and(|time| {
-                if lease.is_repeat {
-                    time.confirms_repeat(lease.start, now.since(arrived_at))
+                if ttl_check.is_repeat {
+                    time.confirms_repeat(ttl_check.start, now.since(arrived_at))
                 } else {
-                    time.confirms(lease.start, now.since(lease.proposed_at))
+                    time.confirms(ttl_check.start, now.since(ttl_check.proposed_at))
                 }
             });
             if is_confirmed {
@@ -102,9 +108,9 @@ impl Requests {
             let deadline = doubt::deadline(arrived_at, applied_at)
                 .unwrap_or(applied_at + REQUEST_TIMEOUT)
                 + cx.peers.slack.times(ROUND_TRIPS_MAX, now);
-            let may_get_more_readings = voters_time.is_none_or(|time| time.expects_more);
+            let may_get_more_readings = voters_time.is_none_or(|time| time.expects_more_readings);
             if may_get_more_readings && now < deadline {
-                self.unconfirmed.push_front(reply);
+                self.unconfirmed_replies.push_front(reply);
                 return cx.log.repeat_reading_requests(
                     cx.state,
                     cx.peers,

@@ -18,7 +18,7 @@ impl RequestContext<'_> {
     pub(super) fn is_linking(&self) -> bool {
         // On slow links, allow for two more round trips.
         let linking_time = || LINKING_TIME + self.peers.slack.times(2, self.now);
-        self.peers.last_up.is_some_and(|at| self.now.since(at) < linking_time())
+        self.peers.last_link_up_at.is_some_and(|at| self.now.since(at) < linking_time())
     }
 
     /// Whether requests must wait for more handshakes. They wait only while `is_linking`. A node that proposes needs
@@ -28,7 +28,7 @@ impl RequestContext<'_> {
             return false;
         }
         let (config, ledger) = (self.state.config(), &self.hard_state.ledger);
-        let knows_our_origin = |node: &&NodeId| self.peers.knows(**node, config.origin);
+        let knows_our_origin = |node: &&NodeId| self.peers.knows_us_as(**node, config.origin);
         let handshaken_voters = ledger.voter_set.values().filter(knows_our_origin).count();
         match service {
             ServiceState::Propose => {

@@ -15,7 +15,7 @@ use crate::protocol::model::time::Time;
 /// The deadline state of one entry or read query.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogWait {
-    pub(super) began: Time,
+    pub(super) began_at: Time,
     /// One past the last slot that the request may have to wait for. Once the log has applied that many slots, delays
     /// of the log no longer extend the deadline. It is 0 until the first check.
     end_slot: u64,
@@ -44,7 +44,7 @@ impl LogDelay {
         let bytes_moved_at =
             if is_stalled_everywhere { transfers.progressed_at() } else { transfers.fetched_at() };
         let long_command_at =
-            ledger.voter_set.values().filter_map(|node| transfers.busy_at(*node)).max();
+            ledger.voter_set.values().filter_map(|node| transfers.peer_blocked_at(*node)).max();
         let started_slots =
             most_applied.max(cx.log.group().map_or(ledger.slot, |group| group.recorded_end()));
         // Each voter may also have proposed large entries that have no slot yet, and that may get one before the
@@ -59,7 +59,7 @@ impl LogDelay {
 
 impl LogWait {
     pub(super) fn new(now: Time) -> Self {
-        Self { began: now, end_slot: 0, progress_at: None }
+        Self { began_at: now, end_slot: 0, progress_at: None }
     }
 
     /// Extends the deadline, because the request's own bytes are being transferred.
@@ -69,7 +69,7 @@ impl LogWait {
 
     /// Updates the deadline's extension, and returns whether the request has timed out. Call it at every poll.
     pub(super) fn has_timed_out(&mut self, cx: &RequestContext<'_>, delay: &LogDelay) -> bool {
-        let usual_deadline = self.began + REQUEST_TIMEOUT;
+        let usual_deadline = self.began_at + REQUEST_TIMEOUT;
         if cx.now < usual_deadline || self.end_slot == 0 {
             self.end_slot = delay.end_slot;
         }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::log_wait::{LogDelay, LogWait};
 use super::queue::BATCH_BYTES;
 use super::staging::Staging;
-use super::{Lease, RequestContext, Requester, Requests, Waiting};
+use super::{RequestContext, RequestList, Requester, Requests, TtlStartCheck};
 use crate::protocol::command::script::SharedCode;
 use crate::protocol::model::level::{LEVEL_28, LEVEL_29};
 use crate::protocol::model::time::Time;
@@ -46,22 +46,22 @@ enum SizeClass {
 
 /// An undecided entry of this voter.
 #[derive(Debug)]
-pub(super) struct Proposed {
+pub(super) struct ProposedEntry {
     /// The entry's deadline.
     wait: LogWait,
     /// This node with its term when it made the entry. `None` if terms were not in use (`Terms::author`).
     proposer: Option<Author>,
     /// The library's number for the entry, once the library has it.
-    proposal: Option<u64>,
+    proposal_id: Option<u64>,
     /// The slot by which the library has reported the entry as decided. Applying the entry removes this record, so if
     /// the record outlives that slot, this voter has skipped the entry.
-    slot: Option<u64>,
+    decided_by_slot: Option<u64>,
     bytes: usize,
     size_class: SizeClass,
     pub(super) requesters: Vec<Requester>,
     /// The time from which the entry's relative TTLs count, if the voters' clocks must confirm it before the clients
     /// get their replies (`leases`).
-    lease: Option<Lease>,
+    ttl_check: Option<TtlStartCheck>,
     /// The encoded entry, for `certainly_undecided_entries`. It is set when the library gets the entry, and cleared if
     /// this voter skips a slot, because that slot may have decided it.
     undecided_entry: Option<Bytes>,
@@ -109,7 +109,7 @@ impl Requests {
             && cx.state.level().get() >= LEVEL_28
             && cx.log.group().is_some()
             && has_clock
-            && (self.has_ttls || lacks_proposal_time());
+            && (self.may_have_queued_ttls || lacks_proposal_time());
         let since = self.awaits_clocks_since.unwrap_or(cx.now);
         let may_propose = !needs_readings
             || cx.log.read_clocks(cx.state, cx.peers, cx.hard_state, since, cx.output);
@@ -125,7 +125,7 @@ impl Requests {
         }
         let cutoffs = self.terms.cutoffs_to_propose(cx);
         if !cutoffs.is_empty() {
-            self.terms.last_cutoff_entry = Some(self.next_entry);
+            self.terms.last_cutoff_entry = Some(self.next_entry_number);
             self.propose_entry(cx, Vec::new(), SizeClass::Small, cutoffs);
         }
     }
@@ -136,7 +136,7 @@ impl Requests {
             self.proposed.values().filter(|entry| entry.size_class == SizeClass::Large).count();
         let small_count = self.proposed.len() - large_count;
         // Once the undecided small entries add up to `BATCH_BYTES`, apply the limit for large entries to them too.
-        let small_max = if self.small_bytes() < BATCH_BYTES {
+        let small_max = if self.undecided_small_bytes() < BATCH_BYTES {
             cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(SMALL_ENTRIES_MAX)
         } else {
             LARGE_ENTRIES_MAX
@@ -152,11 +152,11 @@ impl Requests {
         if large_count < LARGE_ENTRIES_MAX
             && let Some(batch) = self
                 .writes
-                .take_large(self.next_entry, |number| self.proposed.contains_key(&number))
+                .take_large(self.next_entry_number, |number| self.proposed.contains_key(&number))
         {
             self.propose_batch(cx, batch, SizeClass::Large);
         }
-        self.has_ttls &= !self.writes.is_empty();
+        self.may_have_queued_ttls &= !self.writes.is_empty();
     }
 
     /// A new voter set takes effect only some slots after its decision, and an idle log would never get there. So until
@@ -205,18 +205,22 @@ impl Requests {
     }
 
     /// Removes a proposed entry. Returns its requesters, and the start time of its TTLs if that needs confirmation.
-    pub(crate) fn remove_proposed(&mut self, number: u64) -> (Vec<Requester>, Option<Lease>) {
+    pub(crate) fn remove_proposed(
+        &mut self,
+        number: u64,
+    ) -> (Vec<Requester>, Option<TtlStartCheck>) {
         self.proposed
             .remove(&number)
-            .map(|entry| (entry.requesters, entry.lease))
+            .map(|entry| (entry.requesters, entry.ttl_check))
             .unwrap_or_default()
     }
 
     /// Records that the library has decided this voter's proposal in `slot` or earlier. If this voter gets past that
     /// slot without applying the entry, as by a state transfer, `give_up_entries` fails it.
-    pub(crate) fn record_committed(&mut self, proposal: u64, slot: u64) {
-        let entries = self.proposed.values_mut().filter(|entry| entry.proposal == Some(proposal));
-        entries.for_each(|entry| entry.slot = Some(slot));
+    pub(crate) fn record_committed(&mut self, proposal_id: u64, slot: u64) {
+        let entries =
+            self.proposed.values_mut().filter(|entry| entry.proposal_id == Some(proposal_id));
+        entries.for_each(|entry| entry.decided_by_slot = Some(slot));
     }
 
     /// Records that a slot is about to be applied. If this voter has skipped an earlier slot, that slot may have
@@ -249,7 +253,8 @@ impl Requests {
         delay: &LogDelay,
         refused: &mut Vec<(Requester, Refusal)>,
     ) {
-        for (number, _) in self.staged.iter().filter(|(_, (staging, _))| staging.is_moving(cx)) {
+        for (number, _) in self.staged.iter().filter(|(_, (staging, _))| staging.is_progressing(cx))
+        {
             self.proposed.entry(*number).and_modify(|entry| entry.wait.record_progress(cx.now));
         }
         let primary = cx.log.primary().and_then(|voter| cx.hard_state.node_of(voter));
@@ -259,12 +264,13 @@ impl Requests {
             {
                 entry.wait.record_progress(cx.now);
             }
-            let was_skipped = entry.slot.is_some_and(|slot| slot < cx.hard_state.ledger.slot);
+            let was_skipped =
+                entry.decided_by_slot.is_some_and(|slot| slot < cx.hard_state.ledger.slot);
             let has_failed = was_skipped || entry.wait.has_timed_out(cx, delay);
             let given_up = if has_failed {
                 std::mem::take(&mut entry.requesters)
             } else {
-                entry.take_overdue(cx, self.held_progress_at)
+                entry.take_overdue(cx, self.transfer_progress_at)
             };
             if !has_failed && given_up.is_empty() {
                 return true;
@@ -286,7 +292,7 @@ impl Requests {
     }
 
     /// The bytes of this voter's undecided small entries.
-    fn small_bytes(&self) -> usize {
+    fn undecided_small_bytes(&self) -> usize {
         let small = self.proposed.values().filter(|entry| entry.size_class == SizeClass::Small);
         small.map(|entry| entry.bytes).sum()
     }
@@ -294,7 +300,7 @@ impl Requests {
     fn propose_batch(
         &mut self,
         cx: &mut RequestContext<'_>,
-        batch: Waiting,
+        batch: RequestList,
         size_class: SizeClass,
     ) {
         self.propose_entry(cx, batch, size_class, Vec::new());
@@ -305,7 +311,7 @@ impl Requests {
     fn propose_entry(
         &mut self,
         cx: &mut RequestContext<'_>,
-        batch: Waiting,
+        batch: RequestList,
         size_class: SizeClass,
         cutoffs: Vec<Author>,
     ) {
@@ -316,43 +322,46 @@ impl Requests {
         } else {
             requesters
         };
-        let number = self.next_entry;
-        self.next_entry += 1;
+        let number = self.next_entry_number;
+        self.next_entry_number += 1;
         let proposer = self.terms.author(cx);
         // An entry has a header only if terms are in use. With a `ttl_start` of 0, relative TTLs count from the log's
         // time.
         let header = proposer.map(|proposer| {
-            let ttl_start =
-                self.has_ttls.then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
+            let ttl_start = self
+                .may_have_queued_ttls
+                .then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
             Header { proposer, cutoffs, ttl_start: ttl_start.flatten().unwrap_or_default() }
         });
         // From wire level 29, the replies wait until the voters' clocks confirm that `ttl_start` is not too early
         // (`leases`).
-        let lease = header
+        let ttl_check = header
             .as_ref()
             .filter(|header| header.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_29)
-            .map(|header| Lease {
+            .map(|header| TtlStartCheck {
                 start: header.ttl_start,
                 proposed_at: cx.state.now(),
                 is_repeat: false,
             });
         #[cfg(test)]
-        let lease = lease.filter(|_| !cx.state.has_injected_bug(InjectedBug::TrustsOwnClocks));
-        if lease.is_some() {
+        let ttl_check =
+            ttl_check.filter(|_| !cx.state.has_injected_bug(InjectedBug::TrustsOwnClocks));
+        if ttl_check.is_some() {
             cx.log.piggyback_reading_requests(cx.state, cx.peers, cx.hard_state, cx.output);
         }
         let draft = EntryDraft::new(cx, number, calls, header);
-        let staging =
-            draft.incarnation.and_then(|_| Staging::begin(cx, &draft.entry, self.small_bytes()));
-        let proposed = Proposed {
+        let staging = draft
+            .incarnation
+            .and_then(|_| Staging::begin(cx, &draft.entry, self.undecided_small_bytes()));
+        let proposed = ProposedEntry {
             wait: LogWait::new(cx.now),
             proposer,
-            proposal: None,
-            slot: None,
+            proposal_id: None,
+            decided_by_slot: None,
             bytes: draft.entry.len(),
             size_class,
             requesters,
-            lease,
+            ttl_check,
             undecided_entry: None,
             outline: None,
         };
@@ -376,23 +385,23 @@ impl Requests {
         } else {
             Err(Refused::Stopped)
         };
-        let Err(why) = result else {
+        let Err(reason) = result else {
             self.proposed.entry(number).and_modify(|proposed| {
                 proposed.wait = LogWait::new(cx.now);
-                proposed.proposal = result.ok();
+                proposed.proposal_id = result.ok();
                 proposed.undecided_entry = Some(entry);
             });
             return;
         };
         let (requesters, _) = self.remove_proposed(number);
-        if why == Refused::Stopped {
+        if reason == Refused::Stopped {
             // This member no longer votes, or votes under a new incarnation. So forward the calls and their overflow to
             // another voter, or return them to their senders.
             let requests =
                 requesters.into_iter().zip(calls).chain(self.writes.take_overflow(number));
             return requests.for_each(|(requester, call)| self.forward_or_return(requester, call));
         }
-        let refusal = if why == Refused::Busy { Refusal::Busy } else { Refusal::TooLarge };
+        let refusal = if reason == Refused::Busy { Refusal::Busy } else { Refusal::TooLarge };
         requesters
             .into_iter()
             .for_each(|requester| self.answer(requester, Outcome::failed(refusal)));
@@ -405,18 +414,19 @@ impl Requests {
     }
 }
 
-impl Proposed {
+impl ProposedEntry {
     /// Takes the clients that must now be told `UNKNOWN`, before they time out by themselves
-    /// (`Requester::doubt_deadline`), and leaves `Requester::GivenUp` in their places. That deadline does not apply to
+    /// (`Requester::unknown_outcome_deadline`), and leaves `Requester::GivenUp` in their places. That deadline does not apply to
     /// a staged entry, which cannot have had an effect.
     fn take_overdue(
         &mut self,
         cx: &RequestContext<'_>,
-        held_progress_at: Option<Time>,
+        transfer_progress_at: Option<Time>,
     ) -> Vec<Requester> {
         let is_overdue = |requester: &&mut Requester| {
-            let deadline =
-                self.proposal.and(requester.doubt_deadline(self.wait.began, held_progress_at));
+            let deadline = self
+                .proposal_id
+                .and(requester.unknown_outcome_deadline(self.wait.began_at, transfer_progress_at));
             deadline.is_some_and(|deadline| self.wait.has_passed(cx, deadline))
         };
         let overdue = self.requesters.iter_mut().filter(is_overdue);

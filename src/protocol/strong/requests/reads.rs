@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::log_wait::LogWait;
-use super::{RequestContext, Requester, Requests, Waiting};
+use super::{RequestContext, RequestList, Requester, Requests};
 use crate::protocol::command::operation::{Moment, Refused as Declined};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::id::NodeId;
@@ -55,13 +55,13 @@ const EXPIRY_MARGIN_MILLISECONDS: u64 = 1_000;
 #[derive(Debug)]
 pub(super) struct ReadQuery {
     /// A random id, which the replies repeat.
-    number: u64,
+    id: u64,
     marks: BTreeMap<Voter, u64>,
     /// When the query was last sent.
     sent_at: Time,
     /// The query's timeout.
     pub(super) wait: LogWait,
-    pub(super) reads: Waiting,
+    pub(super) reads: RequestList,
 }
 
 impl Requests {
@@ -77,10 +77,10 @@ impl Requests {
         // follows such a read in its run. It takes the run's queued reads with it.
         let (goes_to_log, needs_run_in_log) = match Task::decode(&call.operation) {
             Ok(task) if call.in_order || task.step.is_write() => {
-                self.has_ttls |= task.step.uses_ttl_start();
+                self.may_have_queued_ttls |= task.step.uses_ttl_start();
                 (true, false)
             }
-            Ok(task) => (false, self.is_run_logged || depends_on_time(cx, &task, &OnceCell::new())),
+            Ok(task) => (false, self.is_run_in_log || depends_on_time(cx, &task, &OnceCell::new())),
             // Two kinds of calls are not tasks: the data of a restored backup, and late writes. They go to the log. Any
             // other undecodable call would halt every voter that applied it, so it goes to the query, where
             // `answer_reads` refuses it.
@@ -104,9 +104,10 @@ impl Requests {
         }
         self.reads.push((requester, call));
         if needs_run_in_log {
-            let last_of_other_run = self.reads.iter().rposition(|(_, call)| call.run != self.run);
+            let last_of_other_run =
+                self.reads.iter().rposition(|(_, call)| call.run != self.run_number);
             let run = self.reads.split_off(last_of_other_run.map_or(0, |index| index + 1));
-            self.is_run_logged = true;
+            self.is_run_in_log = true;
             self.move_reads_to_log(run);
         }
     }
@@ -117,7 +118,7 @@ impl Requests {
         for (requester, call) in reads {
             match Task::decode(&call.operation) {
                 Ok(task) => {
-                    self.has_ttls |= task.step.uses_ttl_start();
+                    self.may_have_queued_ttls |= task.step.uses_ttl_start();
                     self.writes.push((requester, Call { in_order: true, ..call }));
                 }
                 Err(_) => self.answer(requester, Outcome::answered(Declined::Syntax.into())),
@@ -138,8 +139,8 @@ impl Requests {
                 .for_each(|(requester, call)| self.forward_or_return(requester, call));
         };
         let marks = BTreeMap::from([(group.voter(), group.recorded_end())]);
-        let number = cx.state.rng().u64(..);
-        let query = ReadQuery { number, marks, sent_at: cx.now, wait: LogWait::new(cx.now), reads };
+        let id = cx.state.rng().u64(..);
+        let query = ReadQuery { id, marks, sent_at: cx.now, wait: LogWait::new(cx.now), reads };
         self.read_query = Some(query);
         self.send_read_query(cx);
         self.try_finish_read_query(cx);
@@ -158,13 +159,14 @@ impl Requests {
 
     /// Asks all voters that have not answered.
     pub(crate) fn send_read_query(&mut self, cx: &mut RequestContext<'_>) {
-        let applied = cx.hard_state.ledger.slot;
+        let applied_slots = cx.hard_state.ledger.slot;
         let (Some(query), Some(group)) = (&mut self.read_query, cx.log.group()) else {
             return;
         };
         query.sent_at = cx.now;
-        let number = query.number;
-        let voters: BTreeSet<Voter> = group.configurations(applied).flatten().copied().collect();
+        let number = query.id;
+        let voters: BTreeSet<Voter> =
+            group.configurations(applied_slots).flatten().copied().collect();
         for voter in voters.into_iter().filter(|voter| !query.marks.contains_key(voter)) {
             if let Some(node) = cx.hard_state.node_of(voter) {
                 cx.log.send_message(
@@ -177,13 +179,13 @@ impl Requests {
         }
     }
 
-    /// Handles the reply of the voter `from`, at the node `peer`, to the query `number`.
+    /// Handles the reply of the voter `from`, at the node `peer`, to the query `query_id`.
     pub(crate) fn receive_mark(
         &mut self,
         cx: &mut RequestContext<'_>,
         peer: NodeId,
         from: Voter,
-        number: u64,
+        query_id: u64,
         mark: u64,
     ) {
         if cx.hard_state.node_of(from) != Some(peer) {
@@ -194,7 +196,7 @@ impl Requests {
         // the log that another voter is ahead, so that this voter finishes that slot itself if necessary.
         cx.log.record_peer_slots(cx.hard_state, mark);
         let query = self.read_query.as_mut();
-        if let Some(query) = query.filter(|query| query.number == number) {
+        if let Some(query) = query.filter(|query| query.id == query_id) {
             query.marks.entry(from).or_insert(mark);
             self.try_finish_read_query(cx);
         }
@@ -202,13 +204,13 @@ impl Requests {
 
     /// Serves the waiting reads once all slots below the marks of a majority are applied.
     pub(crate) fn try_finish_read_query(&mut self, cx: &mut RequestContext<'_>) {
-        let applied = cx.hard_state.ledger.slot;
+        let applied_slots = cx.hard_state.ledger.slot;
         let (Some(query), Some(group)) = (&self.read_query, cx.log.group()) else {
             return;
         };
         // The library's configurations reflect all slots that it has delivered. They match this voter's applied state
         // only once it has applied all of those slots.
-        let is_fully_applied = group.slots_delivered() == applied;
+        let is_fully_applied = group.slots_delivered() == applied_slots;
         if !is_fully_applied
             || !cx.log.follows(cx.hard_state)
             || self.terms.are_reads_blocked(cx.hard_state)
@@ -217,9 +219,9 @@ impl Requests {
         }
         let has_applied_majority_marks = |voters: &[Voter]| {
             let marks = voters.iter().filter_map(|voter| query.marks.get(voter));
-            marks.filter(|mark| **mark <= applied).count() >= majority_of(voters.len())
+            marks.filter(|mark| **mark <= applied_slots).count() >= majority_of(voters.len())
         };
-        if !group.configurations(applied).all(has_applied_majority_marks) {
+        if !group.configurations(applied_slots).all(has_applied_majority_marks) {
             return;
         }
         if let Some(query) = self.read_query.take() {
@@ -229,16 +231,20 @@ impl Requests {
 
     /// Answers reads from the local store. All reads of one run see the same state. If one of them depends on the time
     /// by now, the whole run goes to the log instead.
-    pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
-        let (wall, store) = (cx.hard_state.ledger.wall, cx.state.store());
-        let reachable_until = OnceCell::new();
+    pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: RequestList) {
+        let (log_time, store) = (cx.hard_state.ledger.wall, cx.state.store());
+        let may_have_expired_until = OnceCell::new();
         let tasks =
             Vec::from_iter(reads.iter().map(|(_, call)| Task::decode(&call.operation).ok()));
         let (mut run_start, mut prefetched_end) = (0, 0);
         for run in reads.chunk_by(|(_, one), (_, next)| one.run == next.run) {
             let run_tasks = &tasks[run_start..run_start + run.len()];
             // Check again: time has passed since the run arrived, and a slot may have given one of its keys a TTL.
-            if run_tasks.iter().flatten().any(|task| depends_on_time(cx, task, &reachable_until)) {
+            if run_tasks
+                .iter()
+                .flatten()
+                .any(|task| depends_on_time(cx, task, &may_have_expired_until))
+            {
                 self.move_reads_to_log(run.iter().cloned());
             } else {
                 for (index, ((requester, call), task)) in
@@ -251,7 +257,9 @@ impl Requests {
                         prefetched_end = index + GROUP;
                     }
                     let outcome = match task {
-                        Some(task) => task.read_store(store, Moment { wall, ..call.moment }).into(),
+                        Some(task) => {
+                            task.read_store(store, Moment { wall: log_time, ..call.moment }).into()
+                        }
                         None => Outcome::answered(Declined::Syntax.into()),
                     };
                     self.answer(*requester, outcome);
@@ -262,30 +270,31 @@ impl Requests {
     }
 }
 
-/// Whether a read's answer could differ if the log's clock were current. That clock, `wall`, has not moved since the
+/// Whether a read's answer could differ if the log's clock were current. That clock, `log_time`, has not moved since the
 /// last entry.
 ///
-/// `reachable_until` caches, across calls, the latest deadline that may have passed by now. It contains `None` if too
+/// `may_have_expired_until` caches, across calls, the latest deadline that may have passed by now. It contains `None` if too
 /// few voters' clocks are known to tell. Any deadline may have passed then.
 fn depends_on_time(
     cx: &RequestContext<'_>,
     task: &Task<'_>,
-    reachable_until: &OnceCell<Option<WallTime>>,
+    may_have_expired_until: &OnceCell<Option<WallTime>>,
 ) -> bool {
-    let (store, wall) = (cx.state.store(), cx.hard_state.ledger.wall);
-    let may_be_reached = |deadline: WallTime| {
-        let reachable_until = reachable_until.get_or_init(|| {
-            let now = cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now)?.max(wall);
+    let (store, log_time) = (cx.state.store(), cx.hard_state.ledger.wall);
+    let may_have_passed = |deadline: WallTime| {
+        let expired_until = may_have_expired_until.get_or_init(|| {
+            let now = cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now)?.max(log_time);
             Some(WallTime(now.0.saturating_add(EXPIRY_MARGIN_MILLISECONDS)))
         });
-        reachable_until.is_none_or(|reachable_until| deadline <= reachable_until)
+        expired_until.is_none_or(|expired_until| deadline <= expired_until)
     };
     let depends_on_ttl = || {
         let mut deadlines = task.stored_keys().filter_map(|key| store.reader().deadline(&key));
-        // A deadline up to `wall` has passed on the log's clock too, so it makes no difference. A later one matters if
+        // A deadline up to `log_time` has passed on the log's clock too, so it makes no difference. A later one matters if
         // the read reports the remaining time, or if the deadline may have passed by now.
-        deadlines
-            .any(|deadline| deadline > wall && (task.step.reads_ttl() || may_be_reached(deadline)))
+        deadlines.any(|deadline| {
+            deadline > log_time && (task.step.reads_ttl() || may_have_passed(deadline))
+        })
     };
     // `needs_whole_store` is true for a read that may touch keys that it does not name, any of which could have a TTL.
     // It is also true for every script and `Step::Batch`, whichever keys they read.

@@ -32,7 +32,7 @@ pub(super) struct Staging {
     outline: Outline,
     receipts: BTreeMap<NodeId, Receipt>,
     /// When staging began.
-    began: Time,
+    began_at: Time,
     /// When to check next whether the transfers have stalled.
     retry_at: Time,
     /// The time after which the entry is proposed even if some voters still lack it. It is set once a majority has the
@@ -64,11 +64,12 @@ impl Staging {
         if 1 + voters.iter().filter(fits).count() >= cx.hard_state.ledger.majority() {
             return None;
         }
-        let (outline, receipts) = (transfers.outline(cx.now, entry, &voters)?, BTreeMap::new());
+        let (outline, receipts) =
+            (transfers.outline_entry(cx.now, entry, &voters)?, BTreeMap::new());
         Some(Self {
             outline,
             receipts,
-            began: cx.now,
+            began_at: cx.now,
             retry_at: cx.now + RETRY_INTERVAL,
             propose_by: None,
         })
@@ -80,13 +81,13 @@ impl Staging {
 
     /// Whether staging is making progress, so that the entry's requests should not time out: the entry is on its way to
     /// a voter, or a majority has it already.
-    pub(super) fn is_moving(&self, cx: &RequestContext<'_>) -> bool {
+    pub(super) fn is_progressing(&self, cx: &RequestContext<'_>) -> bool {
         let is_sending_to = |voter| cx.state.transfers().is_sending_to(voter, cx.now);
         self.propose_by.is_some()
             || self
                 .receipts
                 .iter()
-                .any(|(voter, receipt)| receipt.is_open() && is_sending_to(*voter))
+                .any(|(voter, receipt)| receipt.has_other_holder() && is_sending_to(*voter))
     }
 
     /// Offers the entry to the voters that lack it. Returns whether it is time to propose it.
@@ -108,7 +109,8 @@ impl Staging {
         let voters = Vec::from_iter(linked_voters(cx.peers, cx.hard_state));
         // Drop the offers that have failed or stalled, so that they are made again below.
         self.receipts.retain(|voter, receipt| {
-            voters.contains(voter) && (receipt.is_open() && !is_stalled || receipt.is_confirmed())
+            voters.contains(voter)
+                && (receipt.has_other_holder() && !is_stalled || receipt.is_confirmed())
         });
         for voter in voters {
             if !self.receipts.contains_key(&voter)
@@ -117,15 +119,15 @@ impl Staging {
                 self.receipts.insert(voter, receipt);
             }
         }
-        let voters_with_entry =
+        let confirmed_count =
             1 + self.receipts.values().filter(|receipt| receipt.is_confirmed()).count();
-        if voters_with_entry < cx.hard_state.ledger.majority() {
+        if confirmed_count < cx.hard_state.ledger.majority() {
             return false;
         }
-        let propose_by = *self.propose_by.get_or_insert(cx.now + cx.now.since(self.began));
-        stragglers.retain(|_, receipt| receipt.is_open());
+        let propose_by = *self.propose_by.get_or_insert(cx.now + cx.now.since(self.began_at));
+        stragglers.retain(|_, receipt| receipt.has_other_holder());
         let is_awaited = |(voter, receipt): (&NodeId, &Receipt)| {
-            receipt.is_open() && !stragglers.contains_key(voter)
+            receipt.has_other_holder() && !stragglers.contains_key(voter)
         };
         if cx.now < propose_by && self.receipts.iter().any(is_awaited) {
             cx.log.poll_by(cx.now, propose_by);

@@ -38,7 +38,7 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// The most nodes that a member remembers as down. A non-voter never proposes their cutoffs, so its list could
 /// otherwise grow without bound.
-const DOWN_MAX: usize = 16 * CUTOFFS_MAX;
+const DOWN_NODES_MAX: usize = 16 * CUTOFFS_MAX;
 
 /// How long reads wait for a cutoff before this voter asks the others to propose it, and between repeats of that
 /// request. It is enough for many commits on a LAN.
@@ -73,7 +73,7 @@ pub(crate) struct Terms {
     /// The cutoffs that other voters have asked this one to propose, in a `CutoffRequest`.
     requested_by_voters: BTreeMap<SenderId, Term>,
     /// The nodes that are down, each with the cutoff to propose for it.
-    down: BTreeMap<SenderId, Term>,
+    down_nodes: BTreeMap<SenderId, Term>,
     /// When this node last restarted, or learned that the voters had counted it as down.
     reconnected_at: Option<Time>,
     /// Whether this voter has restarted, and has yet to find out who is down.
@@ -138,7 +138,7 @@ impl Terms {
 
     /// Whether reads must still wait for a cutoff. Forgets the terms that the cutoffs have reached.
     pub(super) fn are_reads_blocked(&mut self, hard_state: &HardState) -> bool {
-        drop_reached(&mut self.awaited_by_reads, hard_state);
+        drop_reached_terms(&mut self.awaited_by_reads, hard_state);
         self.awaited_since.take_if(|_| self.awaited_by_reads.is_empty());
         !self.awaited_by_reads.is_empty()
     }
@@ -177,7 +177,7 @@ impl Terms {
     /// Notes that a peer is back, so that this voter no longer proposes to end its term. An entry that is already
     /// proposed still takes effect.
     pub(crate) fn link_up(&mut self, peer: NodeId) {
-        self.down.remove(&Ticket::sender_of(peer));
+        self.down_nodes.remove(&Ticket::sender_of(peer));
     }
 
     /// Notes that a peer is down, so that this voter proposes to end its term.
@@ -192,8 +192,9 @@ impl Terms {
         // position after all recorded slots.
         let recorded_end = cx.log.group().map_or(0, |group| group.recorded_end()).max(ledger.slot);
         let (epoch, slot) = ledger.cutoff(node).down.max((ledger.epoch, recorded_end));
-        if cx.hard_state.has_group() && self.down.len() < DOWN_MAX {
-            self.down.insert(node, Term { down: (epoch, slot.saturating_add(1)), give_ups: 0 });
+        if cx.hard_state.has_group() && self.down_nodes.len() < DOWN_NODES_MAX {
+            self.down_nodes
+                .insert(node, Term { down: (epoch, slot.saturating_add(1)), give_ups: 0 });
         }
     }
 
@@ -218,9 +219,9 @@ impl Terms {
 
     /// Whether this voter has cutoffs to propose, now or after `RECONNECT_GRACE`, and is able to propose them.
     pub(crate) fn has_cutoffs_to_propose(&mut self, cx: &RequestContext<'_>) -> bool {
-        drop_reached(&mut self.down, cx.hard_state);
-        drop_reached(&mut self.requested_by_voters, cx.hard_state);
-        let has_down_nodes = !self.down.is_empty() && cx.state.level().get() >= LEVEL_28;
+        drop_reached_terms(&mut self.down_nodes, cx.hard_state);
+        drop_reached_terms(&mut self.requested_by_voters, cx.hard_state);
+        let has_down_nodes = !self.down_nodes.is_empty() && cx.state.level().get() >= LEVEL_28;
         let has_cutoffs = self.are_reads_blocked(cx.hard_state)
             || !self.requested_by_voters.is_empty()
             || has_down_nodes;
@@ -239,9 +240,9 @@ impl Terms {
         self.adopt_cutoff(cx.state, &cx.hard_state.ledger);
         let has_grace_elapsed =
             self.reconnected_at.is_none_or(|at| cx.now.since(at) >= RECONNECT_GRACE);
-        let down = self.down.iter().filter(|_| has_grace_elapsed);
+        let down_nodes = self.down_nodes.iter().filter(|_| has_grace_elapsed);
         cutoffs_for_one_entry(
-            self.awaited_by_reads.iter().chain(&self.requested_by_voters).chain(down),
+            self.awaited_by_reads.iter().chain(&self.requested_by_voters).chain(down_nodes),
         )
     }
 }
@@ -253,7 +254,7 @@ fn cutoffs_for_one_entry<'a>(terms: impl Iterator<Item = (&'a SenderId, &'a Term
 
 /// Removes the terms that the ledger's cutoffs have reached. Outside strong mode it removes all, because the log then
 /// applies no writes and needs no cutoffs.
-fn drop_reached(terms: &mut BTreeMap<SenderId, Term>, hard_state: &HardState) {
+fn drop_reached_terms(terms: &mut BTreeMap<SenderId, Term>, hard_state: &HardState) {
     terms.retain(|node, term| {
         hard_state.is_strong_mode() && *term > hard_state.ledger.cutoff(*node)
     });

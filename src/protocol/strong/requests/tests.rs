@@ -34,8 +34,8 @@ fn held_requests_time_out_in_order() {
     }
     let awaits_strong_start = true;
     requests.fail_overdue(cx, service, awaits_strong_start);
-    let failure = Failure::Waited(Refusal::NotBegun, Wait::StrongStart);
-    assert_eq!(requests.answered, [(Token(0), Outcome::failed(failure))]);
+    let failure = Failure::WaitTimedOut(Refusal::NotBegun, Wait::StrongStart);
+    assert_eq!(requests.completed_outcomes, [(Token(0), Outcome::failed(failure))]);
     assert!(
         requests
             .release_held(timeout_at)
@@ -73,7 +73,7 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
     for handshaken_voter in voters {
         let mut peers = Peers::default();
         for voter in voters {
-            peers.up(voter, Duration::from_millis(1), voter == handshaken_voter);
+            peers.add_or_update(voter, Duration::from_millis(1), voter == handshaken_voter);
         }
         let chosen =
             Requests::default().ranked_voters(&state, &peers, &hard_state, &Log::default());
@@ -111,9 +111,9 @@ fn all_requests_of_a_large_message_are_resent_together() {
         now: Time::START,
         output: &mut Output::default(),
     };
-    // The first voter replies to only the second request, saying that it has no quorum (`redirect`). Yet both requests
+    // The first voter replies to only the second request, saying that it has no quorum (`close_for_retry_elsewhere`). Yet both requests
     // go to the next voter, in their order.
-    assert!(forwarded.redirect(cx, voters[0], sent[1].0, &voters));
+    assert!(forwarded.close_for_retry_elsewhere(cx, voters[0], sent[1].0, &voters));
     let (to, messages) = forwarded.resend(cx, &voters).unwrap();
     assert!(to == voters[1] && messages.eq([sent]));
 }
@@ -151,7 +151,7 @@ fn replies_to_one_run_of_reads_count_from_one_voter() {
 }
 
 /// A forwarded write without an outcome normally gets `UNKNOWN` 4.5 s after it arrived, even if it was sent late. That
-/// is just before common clients time out and repeat it. `doubt_deadline` returns this early deadline.
+/// is just before common clients time out and repeat it. `unknown_outcome_deadline` returns this early deadline.
 ///
 /// The exception is a write that could not be sent for over half of `REQUEST_TIMEOUT`, because it waited for a
 /// large-value transfer. Too little time would remain for it, so it gets the ordinary timeout instead.
@@ -160,7 +160,7 @@ fn a_write_that_waited_long_for_a_transfer_gets_no_early_deadline() {
     let at_ms = |ms| Time::START + Duration::from_millis(ms);
     let client = Requester::Client(Token(0), Time::START);
     // The arguments are when the write was sent, and when the transfer that it waited for last made progress, if any.
-    assert_eq!(client.doubt_deadline(at_ms(600), Some(at_ms(600))), Some(at_ms(4_500)));
-    assert_eq!(client.doubt_deadline(at_ms(4_400), None), Some(at_ms(4_500)));
-    assert_eq!(client.doubt_deadline(at_ms(4_400), Some(at_ms(4_400))), None);
+    assert_eq!(client.unknown_outcome_deadline(at_ms(600), Some(at_ms(600))), Some(at_ms(4_500)));
+    assert_eq!(client.unknown_outcome_deadline(at_ms(4_400), None), Some(at_ms(4_500)));
+    assert_eq!(client.unknown_outcome_deadline(at_ms(4_400), Some(at_ms(4_400))), None);
 }

@@ -43,7 +43,7 @@ fn heal(fleet: &mut Fleet, one: Range<usize>, other: Range<usize>) {
 }
 
 fn active_count(fleet: &Fleet, machine: usize) -> usize {
-    fleet.shard(machine).roster().actives().count()
+    fleet.shard(machine).roster().active_members().count()
 }
 
 fn voter_count(fleet: &Fleet, machine: usize) -> usize {
@@ -305,7 +305,9 @@ fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
     (3..7).for_each(|it| fleet.restart(it, Some(Strong)));
     fleet.cluster.advance(20 * SECOND);
     assert!(!fleet.shard(3).is_strong_mode());
-    assert!(fleet.shard(3).flag_waits_for().unwrap().contains("shows how to leave them out"));
+    assert!(
+        fleet.shard(3).describe_flag_blocker().unwrap().contains("shows how to leave them out")
+    );
 }
 
 /// After a shutdown and a start in any order, all members count towards majorities again.

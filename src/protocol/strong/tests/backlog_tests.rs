@@ -103,6 +103,6 @@ fn the_default_size_follows_the_memory_limit() {
     // It is a tenth of the limit, and at most 64 MiB.
     for (limit, size) in [(None, 64 << 20), (Some(1 << 40), 64 << 20), (Some(10_000), 1_000)] {
         let cluster = Cluster::new(1, move |config| config.memory_bytes_max = limit);
-        assert_eq!(cluster.shard(0).backlog_size(), size);
+        assert_eq!(cluster.shard(0).backlog_bytes_max(), size);
     }
 }

@@ -132,7 +132,7 @@ impl Cluster {
 
     /// Sets the backlog size of the running nodes to zero, so they keep nothing for retired members.
     pub(super) fn keep_no_backlog(&mut self) {
-        self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
+        self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_limit(Some(0)));
     }
 
     /// Returns a node's wall-clock time, or 0 if it has no clock.
@@ -181,7 +181,7 @@ impl Cluster {
         (self.configure)(&mut config);
         let launch = self.launches.get(&node).copied();
         if let Some(launch) = launch {
-            config.starts_strong = launch.flag == Some(Mode::Strong);
+            config.starts_strong = launch.consistency_flag == Some(Mode::Strong);
             if launch.site.directory.is_none() {
                 config.durability = Durability::None;
             }
@@ -198,7 +198,7 @@ impl Cluster {
         if let Some(launch) = launch {
             shard.launch(self.now, launch, &mut output);
         } else {
-            shard.raise_level(self.level);
+            shard.raise_wire_level(self.level);
         }
         self.shards[node] = Some(shard);
         self.disks[node]
@@ -305,7 +305,9 @@ impl Cluster {
     pub(super) fn process_output(&mut self, node: usize, mut output: Output) {
         let Some(shard) = &mut self.shards[node] else { return };
         shard.finish(self.now, &mut output);
-        output.reply.extend(shard.answered().drain(..).map(|(token, it)| (token, it.into())));
+        output
+            .reply
+            .extend(shard.completed_outcomes().drain(..).map(|(token, it)| (token, it.into())));
         for (_, reply) in &output.reply {
             // A node must have entered an epoch before it reports that epoch to a client.
             if let Reply::Switched(Switched::Done { epoch } | Switched::Already { epoch }) = reply {

@@ -2,11 +2,11 @@
 //! down and whether a write succeeds, and following its advice must complete the switch.
 //!
 //! A `Fleet` is a set of numbered *machines*, each of which runs one node and has its own `--consistency` flag. The
-//! advice in a diagnosis is its `Step`.
+//! advice in a diagnosis is its `Action`.
 
 use super::operator_tests::Fleet;
 use super::*;
-use crate::protocol::diagnosis::{Diagnoser, Diagnosis, Service, Step};
+use crate::protocol::diagnosis::{Action, Diagnoser, Diagnosis, Service};
 
 /// Longer than a switch waits for an absent member.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
@@ -34,13 +34,13 @@ fn follow_advice(
             "{diagnosis}: {reply:?}"
         );
         // A step asks to start `count` of `nodes`, or to restart them with a new flag.
-        let (count, nodes, flag) = match &diagnosis.step {
+        let (count, nodes, flag) = match &diagnosis.action {
             None => {
                 assert!(diagnosis.is_serving(), "{diagnosis}");
                 return steps;
             }
-            Some(Step::Start(count, nodes)) => (*count, nodes, None),
-            Some(Step::Restart(count, nodes, to)) => (*count, nodes, Some(*to)),
+            Some(Action::Start(count, nodes)) => (*count, nodes, None),
+            Some(Action::Restart(count, nodes, to)) => (*count, nodes, Some(*to)),
             Some(_) => panic!("{diagnosis}"),
         };
         let is_named = |machine: &usize| nodes.contains(&Cluster::id(fleet.nodes[*machine]));

@@ -36,7 +36,13 @@ fn a_minority_with_a_changed_flag_waits_until_it_is_cancelled() {
         let token = fleet.cluster.submit_get(0, "1");
         assert_eq!(fleet.cluster.await_reply(token), Reply::Refused(Refusal::NotBegun));
         for machine in 0..3 {
-            assert!(fleet.shard(machine).flag_waits_for().unwrap().starts_with("1 more member to"));
+            assert!(
+                fleet
+                    .shard(machine)
+                    .describe_flag_blocker()
+                    .unwrap()
+                    .starts_with("1 more member to")
+            );
         }
     }
     fleet.switch_mode(2, Eventual);
@@ -104,7 +110,7 @@ fn fleet_with_last_most_senior(size: u64) -> Fleet {
 /// Waits 10 s, and returns the machines that vote according to machine 0.
 fn voting_machines(fleet: &mut Fleet) -> Vec<usize> {
     fleet.cluster.advance(Duration::from_secs(10));
-    (0..fleet.nodes.len()).filter(|it| fleet.shard(0).votes(Cluster::id(*it))).collect()
+    (0..fleet.nodes.len()).filter(|it| fleet.shard(0).is_voter(Cluster::id(*it))).collect()
 }
 
 /// The flag and `quorumor mode` choose the same voters, also after a restart. Every node logs their fault tolerance.

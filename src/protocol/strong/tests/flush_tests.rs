@@ -181,7 +181,8 @@ fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
     let mut cluster = cluster_with_hashes();
     cluster.run_command(0, "flushall|async");
     cluster.advance(Duration::from_millis(10));
-    let voters: Vec<_> = (0..4).filter(|node| cluster.shard(0).votes(Cluster::id(*node))).collect();
+    let voters: Vec<_> =
+        (0..4).filter(|node| cluster.shard(0).is_voter(Cluster::id(*node))).collect();
     let survivors = [voters[0], (0..4).find(|node| !voters.contains(node)).unwrap()];
     voters[1..].iter().for_each(|node| cluster.stop(*node));
     assert!(survivors.iter().all(|node| cluster.shard(*node).store().is_flushing()));
@@ -205,7 +206,8 @@ fn key_counts_do_not_depend_on_the_order_of_the_cells() {
     for line in ["flushall|async", "hset|h200|a|1", "set|h199|v|px|100", "set|new|v|ex|9"] {
         cluster.run_command(0, line);
     }
-    let (mut cells, now) = (cluster.shard(0).store().all().collect::<Vec<_>>(), cluster.wall(0));
+    let (mut cells, now) =
+        (cluster.shard(0).store().all_cells().collect::<Vec<_>>(), cluster.wall(0));
     for seed in 0..20 {
         fastrand::Rng::with_seed(seed).shuffle(&mut cells);
         let mut store = crate::protocol::store::Store::new(seed);
@@ -214,7 +216,7 @@ fn key_counts_do_not_depend_on_the_order_of_the_cells() {
         assert!(store.is_flushing() && store.keys_live() > 100);
         // Each pair counts all keys and those with a TTL, before and after `h199` expires.
         let counts =
-            [now, WallTime(now.0 + 200)].map(|wall| store.keys_in(Database::DEFAULT, wall));
+            [now, WallTime(now.0 + 200)].map(|wall| store.key_counts_in(Database::DEFAULT, wall));
         assert_eq!(counts, [(3, 2), (2, 1)], "seed {seed}");
     }
 }

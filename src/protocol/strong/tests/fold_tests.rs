@@ -64,7 +64,7 @@ impl Fleet {
     /// is otherwise at the oldest level, which has no folds.
     fn raise_to_latest_level(&mut self, machine: usize) {
         self.cluster.step(self.nodes[machine], |shard, _, _| {
-            shard.raise_level(crate::protocol::model::level::LEVEL_MAX)
+            shard.raise_wire_level(crate::protocol::model::level::LEVEL_MAX)
         });
     }
 

@@ -2,7 +2,7 @@
 //! of a voter, and forged or replayed consensus messages.
 
 use super::*;
-use crate::protocol::diagnosis::{Diagnoser, Service, Step};
+use crate::protocol::diagnosis::{Action, Diagnoser, Service};
 
 /// Starts two clusters that have never met: nodes 0 to 2, and nodes 3 to 5.
 fn separate_halves(configure: fn(&mut Config)) -> Cluster {
@@ -54,14 +54,14 @@ fn two_strong_clusters_that_meet_stay_apart() {
         for node in 0..6 {
             let diagnosis = Diagnoser::new(cluster.shard(node), None, cluster.now).conclude(None);
             assert_eq!(
-                (diagnosis.service, diagnosis.step),
-                (Service::Degraded, Some(Step::Reunite))
+                (diagnosis.service, diagnosis.action),
+                (Service::Degraded, Some(Action::Reunite))
             );
         }
         // Cut the links, so that the next iteration checks a reconnection.
         let all: Vec<_> = (0..3).flat_map(|one| (3..6).map(move |other| (one, other))).collect();
         all.iter().for_each(|(one, other)| cluster.disconnect(*one, *other));
-        assert_eq!(Diagnoser::new(cluster.shard(0), None, cluster.now).conclude(None).step, None);
+        assert_eq!(Diagnoser::new(cluster.shard(0), None, cluster.now).conclude(None).action, None);
     }
     cluster.write(1, "k", "still of the first");
     assert_eq!(cluster.read(4, "k").as_deref(), Some("of the second"));

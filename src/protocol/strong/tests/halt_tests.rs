@@ -31,11 +31,13 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
         for _ in 0..2 {
             cluster.advance(Duration::from_secs(10));
             let halted: Vec<_> =
-                cluster.shards.iter().flatten().filter_map(|it| it.halted()).collect();
+                cluster.shards.iter().flatten().filter_map(|it| it.halt_reason()).collect();
             assert!(!halted.is_empty() && halted.iter().all(|it| it.contains(what)), "{halted:?}");
             for shard in cluster.shards.iter().flatten() {
                 assert_eq!(shard.ledger().slot, slot);
-                assert!(shard.hard_state().votes() && shard.reader().contains(b"k", WallTime(0)));
+                assert!(
+                    shard.hard_state().has_voter_id() && shard.reader().contains(b"k", WallTime(0))
+                );
             }
             (0..3).for_each(|node| cluster.stop(node));
             (0..3).for_each(|node| cluster.start(node));
@@ -55,11 +57,11 @@ fn unreadable_consensus_records_are_kept() {
     // The unreadable record is added only in memory, so the next restart does not see it.
     let (last_number, mut records) = strong.log.records();
     records.push(Bytes::from_static(b"a record of a newer version"));
-    strong.log = log::Log::of((last_number, records));
+    strong.log = log::Log::from_records((last_number, records));
     let (voter, records) = (strong.hard_state.voter, strong.log.records());
     cluster.advance(Duration::from_secs(3));
     let shard = cluster.shard(1);
-    assert!(shard.halted().unwrap().contains("consensus records"));
+    assert!(shard.halt_reason().unwrap().contains("consensus records"));
     assert_eq!(shard.strong().log.records(), records);
     assert_eq!(cluster.try_write(1, "k", "2"), Reply::Refused(Refusal::NoQuorum));
     cluster.restart(1);

@@ -168,7 +168,7 @@ fn writes_that_missed_an_epoch_of_level_23_become_orphans_after_the_upgrade() {
             cluster.advance(Duration::from_secs(5));
             switch(&mut cluster, Mode::Eventual, &[]);
             switch(&mut cluster, Mode::Strong, &[]);
-            assert!(cluster.shard(0).ledger().merges_late_writes());
+            assert!(cluster.shard(0).ledger().allows_late_writes());
         }
         go_online_and_converge(&mut cluster);
         assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (1, 0));

@@ -84,9 +84,9 @@ fn an_absent_voter_is_replaced_at_the_first_request() {
         });
         cluster.bootstrap_group(Mode::Strong);
         cluster.converge();
-        assert!(!cluster.shard(0).votes(Cluster::id(5)));
+        assert!(!cluster.shard(0).is_voter(Cluster::id(5)));
         cluster.stop(1);
         cluster.advance(6 * SECOND);
-        assert!(cluster.shard(0).votes(Cluster::id(5)), "seed {seed}");
+        assert!(cluster.shard(0).is_voter(Cluster::id(5)), "seed {seed}");
     }
 }

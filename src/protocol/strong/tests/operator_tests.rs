@@ -28,7 +28,7 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// Starts `size` machines with `flag`, each once the previous one is ready.
+    /// Starts `size` machines with `consistency_flag`, each once the previous one is ready.
     pub(super) fn new(size: usize, flag: Option<Mode>) -> Self {
         let in_memory = false;
         Self::with_options(size, flag, in_memory, None)
@@ -128,11 +128,11 @@ impl Fleet {
         // it runs scripts (`dialect`).
         let launch = Launch {
             site,
-            started: self.started.get(machine).copied().map(WallTime),
-            flag: self.flags[machine],
-            initial_voters: Some(3),
-            is_placed: false,
-            folds: Some(FOLD_INTERVAL),
+            started_at: self.started.get(machine).copied().map(WallTime),
+            consistency_flag: self.flags[machine],
+            initial_voter_count: Some(3),
+            is_data_shard: false,
+            fold_interval: Some(FOLD_INTERVAL),
             backlog_size: self.backlog_size,
             entropy: [0; 32],
             dialect: None,
@@ -176,13 +176,13 @@ impl Fleet {
     pub(super) fn await_ready(&mut self, machine: usize) {
         let node = self.nodes[machine];
         let deadline = self.cluster.now + Duration::from_secs(20);
-        while let Some(why) = self.cluster.shard(node).unready(self.cluster.now) {
+        while let Some(why) = self.cluster.shard(node).unready_reason(self.cluster.now) {
             assert!(self.cluster.now < deadline, "node {node}: {why}: {:?}", self.cluster.status());
             self.cluster.advance(Duration::from_millis(10));
         }
     }
 
-    /// Crashes one machine, starts it with `flag`, and returns as soon as it is ready.
+    /// Crashes one machine, starts it with `consistency_flag`, and returns as soon as it is ready.
     pub(super) fn restart(&mut self, machine: usize, flag: Option<Mode>) {
         self.crash(machine);
         self.start_with_flag(machine, flag);
@@ -200,7 +200,7 @@ impl Fleet {
         self.await_ready(machine);
     }
 
-    /// Crashes all machines, starts them with `flag`, and waits until they are ready.
+    /// Crashes all machines, starts them with `consistency_flag`, and waits until they are ready.
     pub(super) fn restart_together(&mut self, flag: Option<Mode>) {
         let machines = 0..self.nodes.len();
         machines.clone().for_each(|machine| self.crash(machine));
@@ -222,7 +222,7 @@ impl Fleet {
         for &node in &self.nodes {
             let shard = self.cluster.shard(node);
             assert_eq!((shard.ledger().mode(), shard.mode()), (mode, mode), "node {node}");
-            assert_eq!(shard.roster().actives().count(), self.nodes.len());
+            assert_eq!(shard.roster().active_members().count(), self.nodes.len());
             let voters = shard.strong_status().voters;
             assert!(voters.iter().all(|voter| voter.up), "{voters:?}");
             let key = self.keys_written.to_string();
@@ -271,7 +271,7 @@ fn a_newcomer_elsewhere_replaces_only_a_dead_voter() {
         fleet.crash(2);
         fleet.add(None);
         fleet.cluster.converge();
-        assert_eq!(fleet.shard(0).roster().actives().count(), members);
+        assert_eq!(fleet.shard(0).roster().active_members().count(), members);
         fleet.start(2);
         fleet.assert_healthy_in(mode);
     }
@@ -285,7 +285,7 @@ fn a_newcomer_without_a_quorum_replaces_nobody() {
     (0..2).for_each(|it| fleet.crash(it));
     fleet.add_without_waiting(None);
     fleet.cluster.advance(Duration::from_secs(20));
-    assert_eq!(fleet.shard(3).roster().actives().count(), 4);
+    assert_eq!(fleet.shard(3).roster().active_members().count(), 4);
 }
 
 /// A new node that loses its only peer before it has the data does not turn ready.
@@ -302,7 +302,7 @@ fn a_new_node_that_loses_its_only_peer_is_not_ready() {
     fleet.cluster.advance(Duration::from_secs(1));
     fleet.crash_and_wipe(0);
     fleet.cluster.advance(Duration::from_secs(20));
-    assert!(fleet.shard(1).unready(fleet.cluster.now).is_some());
+    assert!(fleet.shard(1).unready_reason(fleet.cluster.now).is_some());
 }
 
 /// Random operator actions lose no write and never leave the cluster stuck.
@@ -338,7 +338,7 @@ fn run_random_actions(seed: u64) {
         eprintln!("seed {seed}: action {action}, {flag:?}, {order:?}, in {mode} mode");
         match action {
             0..=2 => {
-                // All machines restart with `flag`: together, in turn, or in turn with wiped directories.
+                // All machines restart with `consistency_flag`: together, in turn, or in turn with wiped directories.
                 if action == 0 && !fleet.in_memory {
                     fleet.restart_together(flag)
                 } else if action == 2 {
@@ -439,7 +439,7 @@ fn a_node_that_waited_for_strong_mode_is_ready_again_only_as_a_voter() {
     fleet.add_without_waiting(Some(Mode::Strong));
     let mut was_unready = false;
     while fleet.shard(0).ledger().mode() != Mode::Strong {
-        was_unready |= fleet.shard(0).unready(fleet.cluster.now).is_some();
+        was_unready |= fleet.shard(0).unready_reason(fleet.cluster.now).is_some();
         assert!(fleet.cluster.now.since(Time::START) < Duration::from_secs(30), "no strong mode");
         fleet.cluster.advance(Duration::from_micros(200));
     }

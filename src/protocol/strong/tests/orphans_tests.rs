@@ -108,7 +108,7 @@ fn a_late_write_that_is_too_large_for_the_log_is_set_aside() {
     cluster.write(3, "lock", &"v".repeat(17 << 20));
     reconnect(&mut cluster);
     assert_eq!(
-        (cluster.shard(3).orphans().count(), cluster.shard(3).orphan_store().unapplied()),
+        (cluster.shard(3).orphans().count(), cluster.shard(3).orphan_store().unapplied_count()),
         (1, 1)
     );
     assert_eq!(cluster.read(0, "k0").as_deref(), Some("orphan"));
@@ -156,8 +156,8 @@ fn late_writes_are_found_without_a_full_scan() {
     let mut cluster = cluster_with_left_out_node(100);
     let scan_for_late = |shard: &Shard| -> BTreeSet<_> {
         let ledger = shard.ledger();
-        let cells = shard.state().store().all();
-        let is_admitted = |stamp, dot| ledger.admits(stamp, dot);
+        let cells = shard.state().store().all_cells();
+        let is_admitted = |stamp, dot| ledger.is_on_time(stamp, dot);
         let late_cells = cells
             .filter(|(stamp, dot, cell)| !cell.key.is_reserved() && !is_admitted(*stamp, *dot));
         late_cells.map(|(_, dot, _)| dot).collect()
@@ -187,8 +187,8 @@ fn late_writes_are_found_without_a_full_scan() {
 
 /// Returns the dots of the cells that the search for late writes examines.
 fn dots_beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
-    let dots = late::beyond_base(shard.state(), shard.ledger());
-    shard.store().all().map(|(_, dot, _)| dot).filter(move |dot| dots.contains(*dot))
+    let dots = late::dots_beyond_base(shard.state(), shard.ledger());
+    shard.store().all_cells().map(|(_, dot, _)| dot).filter(move |dot| dots.contains(*dot))
 }
 
 /// Gives a shard one orphan of `bytes` bytes for each sequence number in `numbers`, as the end of a resync would.

@@ -111,7 +111,7 @@ fn survivors_merge_their_data_despite_a_restart_at_any_point() {
             [0, 1, 2, 4, 9, 50, 51, 200].into_iter().flat_map(|it| [(it, 0), (it, 1)])
         {
             let mut cluster = two_survivors_of_five();
-            assert_eq!(cluster.begin_recovery(0, mode).unwrap().lost.len(), 3);
+            assert_eq!(cluster.begin_recovery(0, mode).unwrap().left_behind.len(), 3);
             cluster.advance(Duration::from_millis(millis));
             cluster.restart(restarted_node);
             cluster.advance(Duration::from_secs(3));

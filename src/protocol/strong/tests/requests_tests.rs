@@ -369,10 +369,10 @@ fn refusing_very_many_requests_is_cheap() {
     (0..WAITING_MAX as u64).for_each(|token| submit(&mut cluster, &mut output, token));
     assert!(output.reply.is_empty(), "all are held");
     for poll in 0..3 {
-        let before = cluster.shard(0).strong().requests.recounts;
+        let before = cluster.shard(0).strong().requests.recount_count;
         (0..10_000).for_each(|token| submit(&mut cluster, &mut output, 1 << 20 | token));
         assert!(output.reply.drain(..).all(|(_, reply)| reply == Reply::Refused(Refusal::Busy)));
-        assert_eq!(cluster.shard(0).strong().requests.recounts, before + 1, "poll {poll}");
+        assert_eq!(cluster.shard(0).strong().requests.recount_count, before + 1, "poll {poll}");
         cluster.now = cluster.now + POLL_INTERVAL;
     }
     cluster.process_output(0, output);
@@ -391,7 +391,7 @@ fn consensus_state_stays_bounded() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     let state_bytes = |cluster: &Cluster| {
         let bytes_of = |shard: &Option<Shard>| {
-            shard.as_ref().unwrap().strong().log.group().unwrap().core().len()
+            shard.as_ref().unwrap().strong().log.group().unwrap().core_state().len()
         };
         cluster.shards.iter().map(bytes_of).max().unwrap()
     };

@@ -135,13 +135,15 @@ fn every_wait_is_reached_and_explained() {
 
 /// Returns the error that a client gets when its held request times out.
 fn timeout_error(cluster: &mut Cluster, node: usize) -> String {
-    let call =
-        StrongInput::Call(Requester::Client(Token(1 << 40), cluster.now), Call::tick(WallTime(0)));
+    let call = StrongInput::Call(
+        Requester::Client(Token(1 << 40), cluster.now),
+        Call::time_only(WallTime(0)),
+    );
     let (now, shard, output) =
         (cluster.now, cluster.shards[node].as_mut().unwrap(), &mut Output::default());
     shard.run_strong(now, call, output);
     // A request is held for at most 20 s.
     shard.run_strong(now + Duration::from_secs(21), StrongInput::Poll, output);
-    let (_, outcome) = shard.answered().pop().unwrap();
+    let (_, outcome) = shard.completed_outcomes().pop().unwrap();
     outcome.answer.unwrap_err().to_string()
 }

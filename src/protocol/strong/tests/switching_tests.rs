@@ -201,7 +201,7 @@ fn a_member_left_out_of_an_aborted_switch_stays_active() {
     cluster.converge();
     let left_out = Cluster::id(3);
     let is_active =
-        |cluster: &Cluster, node| cluster.shard(node).roster().active(left_out).is_some();
+        |cluster: &Cluster, node| cluster.shard(node).roster().active_origin(left_out).is_some();
     (0..3).for_each(|other| cluster.disconnect(3, other));
     cluster.write(3, "k", "meanwhile");
     cluster.on_drained(TestDelivery::Lost);

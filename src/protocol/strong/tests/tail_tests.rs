@@ -10,7 +10,7 @@ const MEMORY_LIMIT: usize = 32 << 20;
 const TAILS_BYTES_MAX: usize = MEMORY_LIMIT / 8;
 const VALUE_BYTES: usize = 100_000;
 
-/// Starts three voters under [`MEMORY_LIMIT`], each beside 15 other shards whose tails take `other_bytes` each. Returns
+/// Starts three voters under [`MEMORY_LIMIT`], each beside 15 other shards whose tails take `other_replicas_bytes` each. Returns
 /// the cluster and the index of a backup.
 fn memory_limited_cluster(other_bytes: usize) -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
@@ -18,7 +18,11 @@ fn memory_limited_cluster(other_bytes: usize) -> (Cluster, usize) {
     let other = Usage::default().with_log(other_bytes);
     let usage = (0..15).fold(Usage::default(), |sum, _| sum.replace(Usage::default(), other));
     let budget = Budget { limit: Some(MEMORY_LIMIT), usage, ..Budget::default() };
-    cluster.shards.iter_mut().flatten().for_each(|it| it.apply_budget(&budget, Usage::default()));
+    cluster
+        .shards
+        .iter_mut()
+        .flatten()
+        .for_each(|it| it.apply_memory_budget(&budget, Usage::default()));
     cluster.advance(Duration::from_secs(1));
     let is_primary = |it: &Shard| it.strong().log.is_primary(it.hard_state());
     let backup = (0..3).rfind(|node| !is_primary(cluster.shard(*node))).unwrap();

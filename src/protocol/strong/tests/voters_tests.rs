@@ -76,7 +76,7 @@ fn handshakes_never_announce_a_half_applied_slot() {
     // A voter that asks to be added again has missed the handshake, so it gets another.
     let mut output = Output::default();
     let from =
-        Remote { peer: node, origin: crate::protocol::id::Origin(0), epoch: shard.state().epoch() };
+        Sender { peer: node, origin: crate::protocol::id::Origin(0), epoch: shard.state().epoch() };
     shard.run_strong(
         now,
         StrongInput::Message(from, StrongMessage::Seat { voter: new }),
@@ -492,7 +492,7 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
     }
     // Being the preferred primary makes a voter campaign.
     cluster.step(campaigner, |shard, now, output| {
-        shard.run_strong(now, StrongInput::Prefer(&[Cluster::id(campaigner)]), output)
+        shard.run_strong(now, StrongInput::PreferPrimaries(&[Cluster::id(campaigner)]), output)
     });
     cluster.report_round_trip(Duration::from_millis(1));
     cluster.advance(Duration::from_millis(milliseconds));
@@ -501,7 +501,7 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
     cluster.stop(lost);
     cluster.advance(Duration::from_secs(20));
     let voters = |cluster: &Cluster| {
-        let mut voters = cluster.shard(witness).strong().log.group().unwrap().members();
+        let mut voters = cluster.shard(witness).strong().log.group().unwrap().latest_voters();
         voters.sort_unstable();
         voters
     };

@@ -39,14 +39,14 @@ const CONSENT_ROUND_TRIPS: u32 = 2;
 #[derive(Debug)]
 pub(super) struct Bootstrap {
     initial_config: InitialConfig,
-    waits_for: BTreeSet<NodeId>,
+    missing_consents: BTreeSet<NodeId>,
     deadline: Time,
 }
 
 impl Bootstrap {
     /// Returns the members that have not consented yet.
     pub(super) fn waits_for(&self) -> Vec<NodeId> {
-        self.waits_for.iter().copied().collect()
+        self.missing_consents.iter().copied().collect()
     }
 }
 
@@ -91,10 +91,13 @@ impl Voters {
             }
         };
         consent(cx, initial_config.clone());
-        let waits_for =
+        let missing_consents =
             members.into_iter().filter(|node| *node != cx.state.config().node).collect();
-        self.bootstrap =
-            Some(Bootstrap { initial_config, waits_for, deadline: cx.now + CONSENT_TIMEOUT });
+        self.bootstrap = Some(Bootstrap {
+            initial_config,
+            missing_consents,
+            deadline: cx.now + CONSENT_TIMEOUT,
+        });
         self.poll_bootstrap(cx);
     }
 
@@ -102,7 +105,7 @@ impl Voters {
     pub(crate) fn poll_bootstrap(&mut self, cx: &mut Context<'_>) {
         let slack = cx.gossip.peers().slack.times(CONSENT_ROUND_TRIPS, cx.now);
         let Some(bootstrap) = &self.bootstrap else { return };
-        if bootstrap.waits_for.is_empty() {
+        if bootstrap.missing_consents.is_empty() {
             let initial_config = bootstrap.initial_config.clone();
             self.bootstrap = None;
             begin_group(cx, &initial_config);
@@ -112,13 +115,13 @@ impl Voters {
             return;
         }
         let initial_config = bootstrap.initial_config.clone();
-        let waits_for: Vec<_> = bootstrap.waits_for.iter().copied().collect();
+        let missing_consents: Vec<_> = bootstrap.missing_consents.iter().copied().collect();
         if bootstrap.deadline + slack <= cx.now {
             self.bootstrap = None;
             cancel_bootstrap(cx, &initial_config.id);
-            return cx.defer(FollowUp::FailSwitch(waits_for));
+            return cx.defer(FollowUp::FailSwitch(missing_consents));
         }
-        for node in waits_for {
+        for node in missing_consents {
             cx.send(node, StrongMessage::Found { charter: initial_config.clone() });
         }
     }
@@ -192,8 +195,8 @@ impl Voters {
         }
         let Some(bootstrap) = &mut self.bootstrap else { return };
         if bootstrap.initial_config.id == id {
-            bootstrap.waits_for.remove(&peer);
-            if bootstrap.waits_for.is_empty() {
+            bootstrap.missing_consents.remove(&peer);
+            if bootstrap.missing_consents.is_empty() {
                 self.poll_bootstrap(cx);
             }
         } else if id < bootstrap.initial_config.id {
@@ -283,6 +286,6 @@ fn initiator_of(initial_config: &InitialConfig) -> Option<NodeId> {
     initial_config.voters.values().copied().find(|node| is_initiator(&initial_config.id, *node))
 }
 
-fn is_initiator(group: &[u8; 16], node: NodeId) -> bool {
-    group[8..] == initiator_tag(node)[8..]
+fn is_initiator(group_id: &[u8; 16], node: NodeId) -> bool {
+    group_id[8..] == initiator_tag(node)[8..]
 }

@@ -159,7 +159,7 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     }
     let (wall, primary) = (view.state.wall(), view.log.primary());
     let settled = settled_voters(view);
-    let lost_vote = view.lost_vote();
+    let lost_vote = view.lost_voter_id();
     Some(Box::new(Knows {
         initial_config,
         ledger,
@@ -184,7 +184,7 @@ pub(crate) fn settled_voters(view: View<'_>) -> BTreeSet<Voter> {
     // A new voter gets the ledger before its instance of the consensus library (`Group`) has caught up. Until then the
     // library knows only past voter sets (*configurations*), so return no voters.
     let is_current = |group: &&Group| {
-        group.committed() >= slot
+        group.decided_slot_count() >= slot
             || group.configurations(slot).any(|it| it.contains(&group.voter()))
     };
     let Some(group) =
@@ -241,7 +241,7 @@ fn adopt_ledger(cx: &mut Context<'_>, theirs: Ledger) {
 ///
 /// `last_seen` has the voter id that the peer knows for this node, and the number of the last record it saw from it.
 fn check_lost_records(cx: &mut Context<'_>, peer: NodeId, last_seen: Option<(Voter, u64)>) {
-    let last_own_record = cx.log.last_record_known_to(peer);
+    let last_own_record = cx.log.last_record_to_check(peer);
     let has_lost_records = last_seen.is_some_and(|(voter, record)| {
         cx.hard_state.voter == Some(voter) && record > last_own_record
     });

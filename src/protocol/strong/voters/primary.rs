@@ -4,7 +4,7 @@
 //! peer. A voter is *far* if its cost exceeds twice the lowest cost plus 2 ms. In a partitioned cluster, the placement
 //! table also gives each shard a *preference*: an order in which its replicas should be primary.
 //!
-//! In strong mode, voters report changes of their cost to each other, so all rank the voters alike (`order`). The first
+//! In strong mode, voters report changes of their cost to each other, so all rank the voters alike (`rank_voters`). The first
 //! voter in that ranking takes over as primary if it is the preferred one, or if the primary has been far for a while.
 //! An attempt to take over is a *campaign*. It is no election, and has two steps:
 //!
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::voter_set::propose_voters;
+use super::voter_set::propose_voter_changes;
 use crate::msgpack;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::NodeId;
@@ -75,15 +75,15 @@ pub(crate) struct PrimaryChoice {
     /// This voter's cost as each other voter last confirmed it.
     confirmed_costs: BTreeMap<NodeId, Duration>,
     /// The earliest time to send an unconfirmed cost again.
-    report_at: Time,
+    next_report_at: Time,
     /// When `review` is next due.
-    review_at: Time,
+    next_review_at: Time,
     /// Whether a peer has yet to confirm this voter's cost, or this voter is waiting to campaign or campaigning.
-    is_pending: bool,
+    has_pending_work: bool,
     /// Since when this voter has been a better choice than the primary.
     better_since: Option<Time>,
     /// The earliest time of the next campaign. While a campaign runs, this is also the deadline for applying its entry.
-    campaign_at: Time,
+    next_campaign_at: Time,
     /// The back-off after the last won campaign, or zero. See `BACKOFF_MIN`.
     backoff: Duration,
 }
@@ -96,25 +96,25 @@ impl CostReport {
 
 impl PrimaryChoice {
     /// Whether [`Self::review`] needs a timer.
-    pub(crate) fn is_pending(&self) -> bool {
-        self.is_pending
+    pub(crate) fn has_pending_work(&self) -> bool {
+        self.has_pending_work
     }
 
     /// Whether `review` is due.
-    pub(crate) fn is_due(&self, now: Time) -> bool {
-        self.review_at <= now
+    pub(crate) fn is_review_due(&self, now: Time) -> bool {
+        self.next_review_at <= now
     }
 
     /// Sets the shard's preference, the preferred primary first.
-    pub(crate) fn prefer(&mut self, preference: &[NodeId]) {
+    pub(crate) fn set_preference(&mut self, preference: &[NodeId]) {
         if self.preference != preference {
-            (self.preference, self.review_at) = (preference.to_vec(), Time::START);
+            (self.preference, self.next_review_at) = (preference.to_vec(), Time::START);
         }
     }
 
     /// Makes `review` due at once, because a cost may have changed.
     pub(crate) fn link_changed(&mut self) {
-        self.review_at = Time::START;
+        self.next_review_at = Time::START;
     }
 
     pub(crate) fn link_down(&mut self, peer: NodeId) {
@@ -141,7 +141,7 @@ impl PrimaryChoice {
     /// 2. Voters that are not far follow the shard's preference, if it has one.
     /// 3. The present primary comes next unless it is far, so that noise in the costs does not replace it.
     /// 4. The rest are sorted by cost.
-    pub(super) fn order(&self, view: View<'_>) -> Vec<Voter> {
+    pub(super) fn rank_voters(&self, view: View<'_>) -> Vec<Voter> {
         let mut voters = Vec::from_iter(&view.hard_state.ledger.voter_set);
         let primary = view.log.primary();
         voters.sort_by_key(|(voter, node)| {
@@ -163,7 +163,7 @@ impl PrimaryChoice {
 
     /// Reports this voter's cost, and campaigns for primary if that is due.
     pub(crate) fn review(&mut self, cx: &mut Context<'_>) {
-        (self.review_at, self.is_pending) = (cx.now + REVIEW_INTERVAL, false);
+        (self.next_review_at, self.has_pending_work) = (cx.now + REVIEW_INTERVAL, false);
         // `better_since` is set again below only if this voter is still the better choice.
         let better_since = self.better_since.take().unwrap_or(cx.now);
         let (own_node, ledger) = (cx.state.config().node, &cx.hard_state.ledger);
@@ -176,54 +176,57 @@ impl PrimaryChoice {
             .retain(|node, _| cx.hard_state.is_strong_mode() && ledger.voter_of(*node).is_some());
         self.confirmed_costs.retain(|node, _| can_be_primary && self.costs.contains_key(node));
         let Some(cost) = own_cost(cx.view()).filter(|_| can_be_primary) else {
-            (self.backoff, self.campaign_at) = (Duration::ZERO, Time::START);
+            (self.backoff, self.next_campaign_at) = (Duration::ZERO, Time::START);
             return;
         };
         // Below wire level 28 the peers cannot decode reports.
-        self.is_pending = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
+        self.has_pending_work = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
-        let is_first_in_order = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
+        let is_ranked_first = self.rank_voters(cx.view()).first() == cx.hard_state.voter.as_ref();
         // Reset the back-off if this voter is no longer the best choice, or if it is still primary two back-offs after
-        // it won. (`campaign_at` lies one back-off after the win.)
+        // it won. (`next_campaign_at` lies one back-off after the win.)
         let has_stayed_primary =
-            || primary == own_node && self.campaign_at + self.backoff <= cx.now;
-        if !is_first_in_order || has_stayed_primary() {
-            (self.backoff, self.campaign_at) = (Duration::ZERO, Time::START);
+            || primary == own_node && self.next_campaign_at + self.backoff <= cx.now;
+        if !is_ranked_first || has_stayed_primary() {
+            (self.backoff, self.next_campaign_at) = (Duration::ZERO, Time::START);
         }
         let is_preferred = self.preference.first() == Some(&own_node);
         // The preferred voter campaigns only once its peers have confirmed its cost, so that all compute the same
-        // order. At this point `is_pending` means that a confirmation is missing.
-        let is_better = is_preferred && !self.is_pending || self.is_far(primary);
-        if primary == own_node || !is_better || !is_first_in_order {
+        // order. At this point `has_pending_work` means that a confirmation is missing.
+        let is_better = is_preferred && !self.has_pending_work || self.is_far(primary);
+        if primary == own_node || !is_better || !is_ranked_first {
             return;
         }
-        (self.better_since, self.is_pending) = (Some(better_since), true);
+        (self.better_since, self.has_pending_work) = (Some(better_since), true);
         if (is_preferred || cx.now.since(better_since) >= CAMPAIGN_DELAY)
-            && self.campaign_at <= cx.now
+            && self.next_campaign_at <= cx.now
             && may_campaign(cx.view())
         {
-            self.campaign_at = cx.now
+            self.next_campaign_at = cx.now
                 + RETRY_INTERVAL
                 + cx.gossip.peers().slack.times(CAMPAIGN_ROUND_TRIPS, cx.now);
             // Step 1 of the campaign. The entry has the form of a change of the voter set, but changes nothing: it adds
             // this voter, which is in the set already.
-            propose_voters(cx, Vec::from_iter(cx.hard_state.voter.map(|id| (id, Some(own_node)))));
+            propose_voter_changes(
+                cx,
+                Vec::from_iter(cx.hard_state.voter.map(|id| (id, Some(own_node)))),
+            );
         }
     }
 
     /// Step 2 of a campaign: reconfigures the log with this voter as primary, unless the campaign has timed out or its
     /// reason is gone. Called when the entry of step 1 was decided with no change of the voters since its proposal.
     pub(super) fn apply_campaign(&mut self, cx: &mut Context<'_>) {
-        let order = self.order(cx.view());
-        let is_campaign_current = self.better_since.is_some() && cx.now < self.campaign_at;
+        let ranking = self.rank_voters(cx.view());
+        let is_campaign_current = self.better_since.is_some() && cx.now < self.next_campaign_at;
         if !is_campaign_current
             || !may_campaign(cx.view())
-            || order.first() != cx.hard_state.voter.as_ref()
+            || ranking.first() != cx.hard_state.voter.as_ref()
         {
             return;
         }
         self.backoff = (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        self.campaign_at = cx.now + self.backoff;
+        self.next_campaign_at = cx.now + self.backoff;
         if let Some(primary) = cx.log.primary_node(cx.hard_state).filter(|it| self.is_far(*it)) {
             let cost_millis =
                 |node: NodeId| self.costs.get(&node).map_or(0.0, |cost| cost.as_secs_f64() * 1e3);
@@ -234,15 +237,15 @@ cx.roster.label(cx.state.config().node),
                 cx.roster.label(primary)
             )));
         }
-        cx.log.reconfigure(cx.now, &order);
+        cx.log.reconfigure(cx.now, &ranking);
         cx.log.poll_now(cx.now);
     }
 
     /// Sends this voter's cost to the linked voters. Returns whether all have confirmed it.
     fn report_cost(&mut self, cx: &mut Context<'_>, cost: Duration) -> bool {
-        let reported = self.costs.entry(cx.state.config().node).or_insert(cost);
-        if reported.abs_diff(cost) > COST_CHANGE_MIN.max(cost / 4) {
-            (*reported, self.report_at) = (cost, cx.now);
+        let reported_cost = self.costs.entry(cx.state.config().node).or_insert(cost);
+        if reported_cost.abs_diff(cost) > COST_CHANGE_MIN.max(cost / 4) {
+            (*reported_cost, self.next_report_at) = (cost, cx.now);
         }
         let mut peers = Vec::from_iter(cx.hard_state.ledger.voter_set.values().copied());
         peers.retain(|it| cx.gossip.peers().live(*it).is_some());
@@ -251,14 +254,14 @@ cx.roster.label(cx.state.config().node),
         // make this voter look far.
         let may_be_far = is_clearly_longer(cost, Duration::ZERO);
         peers.iter().for_each(|it| cx.state.transfers().refine_round_trip(*it, may_be_far));
-        let reported = *reported;
+        let reported_cost = *reported_cost;
         // A far voter keeps pinging, so that it notices when its round trips become shorter.
         if self.is_far(cx.state.config().node) {
-            peers.iter().for_each(|it| cx.state.transfers().watch_for_fall(*it));
+            peers.iter().for_each(|it| cx.state.transfers().watch_for_shorter_round_trip(*it));
         }
-        peers.retain(|it| self.confirmed_costs.get(it) != Some(&reported));
-        if !peers.is_empty() && self.report_at <= cx.now {
-            self.report_at = cx.now + RETRY_INTERVAL;
+        peers.retain(|it| self.confirmed_costs.get(it) != Some(&reported_cost));
+        if !peers.is_empty() && self.next_report_at <= cx.now {
+            self.next_report_at = cx.now + RETRY_INTERVAL;
             peers.iter().for_each(|it| self.send_report(cx, *it, None));
         }
         peers.is_empty()
@@ -300,7 +303,7 @@ fn own_cost(view: View<'_>) -> Option<Duration> {
 /// leaving nor giving up its vote (`abstaining`).
 fn may_campaign(view: View<'_>) -> bool {
     let (Some(group), ledger) = (view.log.group(), &view.hard_state.ledger) else { return false };
-    let mut library_voters = group.members();
+    let mut library_voters = group.latest_voters();
     library_voters.sort_unstable();
     let has_upcoming_change = || group.configurations(ledger.slot).nth(1).is_some();
     library_voters.iter().eq(ledger.voter_set.keys())

@@ -42,11 +42,12 @@ impl Voters {
     /// only the one that joined the cluster first does this.
     pub(super) fn replace_lost_group(&mut self, cx: &mut Context<'_>) {
         let view = cx.view();
-        let should_replace = is_replaceable(view) && {
+        let should_replace = can_replace_group(view) && {
             let members = view.members_without(&[]);
-            let longest_standing = members.iter().min_by_key(|node| view.roster.since(**node));
+            let longest_standing =
+                members.iter().min_by_key(|node| view.roster.member_since(**node));
             longest_standing == Some(&cx.state.config().node)
-                && members.iter().all(|it| view.is_open_to(*it))
+                && members.iter().all(|it| view.exchanges_writes_with(*it))
         };
         self.quorum_lost_since = should_replace.then(|| self.quorum_lost_since.unwrap_or(cx.now));
         if self.quorum_lost_since.is_some_and(|since| cx.now.since(since) >= REPLACE_AFTER) {
@@ -54,21 +55,21 @@ impl Voters {
         }
     }
 
-    /// Begins a new group with this member as its only voter. The caller must have checked `is_replaceable`.
+    /// Begins a new group with this member as its only voter. The caller must have checked `can_replace_group`.
     pub(crate) fn replace_group(&mut self, cx: &mut Context<'_>) {
-        let Some(old) = cx.hard_state.initial_config.clone() else { return };
+        let Some(old_config) = cx.hard_state.initial_config.clone() else { return };
         self.leave_group(cx);
-        let voter = fresh_voter(cx, &old.voters);
+        let voter = fresh_voter(cx, &old_config.voters);
         let voters = BTreeMap::from([(voter, cx.state.config().node)]);
         let mut id = [0; 16];
         cx.state.rng().fill(&mut id);
         let hard_state = &mut *cx.hard_state;
         let ledger = &mut hard_state.ledger;
-        ledger.replaced.push((old.id, ledger.epoch));
+        ledger.replaced.push((old_config.id, ledger.epoch));
         ledger.replaced.drain(..ledger.replaced.len().saturating_sub(REPLACED_MAX));
         (ledger.voter_set, ledger.slot) = (voters.clone(), 0);
         // A group begins once all of its voters have consented to it, and this member is the only one.
-        hard_state.consent(InitialConfig { id, voters, ..old });
+        hard_state.consent(InitialConfig { id, voters, ..old_config });
         hard_state.begin_log(Some(voter));
         cx.record_hard_state();
         cx.output.append.urgent = true;
@@ -91,7 +92,7 @@ impl Voters {
 
 /// Whether the cluster depends on its present voters, so that they cannot be replaced: in strong mode, during a switch,
 /// or below wire level 22, whose ledger cannot record a replacement.
-pub(crate) fn needs_quorum(view: View<'_>) -> bool {
+pub(crate) fn depends_on_present_voters(view: View<'_>) -> bool {
     view.hard_state.is_strong_mode()
         || view.hard_state.ledger.phase != Phase::Settled
         || view.is_fenced()
@@ -99,9 +100,10 @@ pub(crate) fn needs_quorum(view: View<'_>) -> bool {
 }
 
 /// Whether the voters have no quorum, and this member could begin a new group.
-pub(crate) fn is_replaceable(view: View<'_>) -> bool {
+pub(crate) fn can_replace_group(view: View<'_>) -> bool {
     let (hard_state, state) = (view.hard_state, view.state);
-    let has_lost_quorum = hard_state.has_group() && !needs_quorum(view) && !view.has_quorum();
+    let has_lost_quorum =
+        hard_state.has_group() && !depends_on_present_voters(view) && !view.has_quorum();
     let is_ineligible =
         view.has_lost_only_vote() || hard_state.is_superseded() || view.roster.is_leaving();
     // A member may not vouch that its data is complete if its journal is damaged or it is resyncing. `left_out` means
@@ -111,7 +113,7 @@ pub(crate) fn is_replaceable(view: View<'_>) -> bool {
         && !is_ineligible
         && !may_lack_data
         // This member must hold all writes of the last strong epoch.
-        && hard_state.ledger.is_ready(state.vector())
+        && hard_state.ledger.has_last_strong_data(state.vector())
         // Its roster must list all old voters. A node that has just joined may not know the members yet, and would take
         // those voters for gone.
         && hard_state.ledger.voter_set.values().all(|node| view.roster.member(*node).is_some())
@@ -120,7 +122,7 @@ pub(crate) fn is_replaceable(view: View<'_>) -> bool {
 /// Whether the cluster is in eventual mode, its group is a replacement, and that group still lacks voters or has added
 /// some whose addition is not in effect yet. The voter set cannot change during a switch, so a switch to strong mode
 /// first waits a while for that to end.
-pub(crate) fn is_growing(view: View<'_>) -> bool {
+pub(crate) fn is_replacement_growing(view: View<'_>) -> bool {
     let ledger = &view.hard_state.ledger;
     !ledger.replaced.is_empty()
         && !view.hard_state.is_strong_mode()

@@ -10,8 +10,8 @@ use crate::protocol::strong::context::View;
 /// others keep their order.
 pub(crate) fn choose_voters(view: View<'_>, members: &[NodeId], wanted: usize) -> Vec<NodeId> {
     let mut voters = members.to_vec();
-    voters.sort_by_key(|node| (view.roster.since(*node), *node != view.state.config().node));
-    voters.truncate(view.log.voters_among(wanted, members.len()));
+    voters.sort_by_key(|node| (view.roster.member_since(*node), *node != view.state.config().node));
+    voters.truncate(view.log.voter_count_for(wanted, members.len()));
     voters
 }
 

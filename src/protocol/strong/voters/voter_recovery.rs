@@ -46,14 +46,14 @@ use crate::protocol::wire::strong_message::{Proposal, StrongEvent, StrongMessage
 
 /// How many earlier groups an initial configuration lists at most, since every handshake carries the list. A member of
 /// an even older group is treated as part of another cluster.
-const SUCCEEDED_MAX: usize = 64;
+const PREDECESSORS_MAX: usize = 64;
 
 /// A recovery that this node is running.
 #[derive(Debug)]
 pub(super) struct VoterRecovery {
     proposal: Proposal,
     /// The version vectors of the members that have consented.
-    answers: VectorReports,
+    consents: VectorReports,
     /// When the proposal was last sent.
     requested_at: Option<Time>,
 }
@@ -62,7 +62,7 @@ impl VoterRecovery {
     /// Returns the members that have not answered yet.
     fn waits_for(&self) -> Vec<NodeId> {
         let members = self.proposal.members.iter().copied();
-        members.filter(|node| !self.answers.contains_key(node)).collect()
+        members.filter(|node| !self.consents.contains_key(node)).collect()
     }
 }
 
@@ -92,7 +92,7 @@ impl Voters {
             Some(voter_recovery) => voter_recovery.waits_for(),
             None if view.has_lost_only_vote() => {
                 let members = view.members_without(&[]);
-                members.into_iter().filter(|node| !view.is_open_to(*node)).collect()
+                members.into_iter().filter(|node| !view.exchanges_writes_with(*node)).collect()
             }
             None => Vec::new(),
         }
@@ -124,7 +124,7 @@ impl Voters {
         let is_due = voter_recovery.requested_at.is_none_or(|at| cx.now.since(at) >= POLL_INTERVAL);
         let have_all_answered = voter_recovery.waits_for().is_empty();
         if have_all_answered {
-            let (base, lamport) = merge_reports(&voter_recovery.answers);
+            let (base, lamport) = merge_reports(&voter_recovery.consents);
             if cx.state.has_all(&base) {
                 return self.finish_voter_recovery(cx, lamport);
             }
@@ -136,8 +136,8 @@ impl Voters {
         // Ask again even the members that have answered. One may have lost data since, and the initiator would wait in
         // vain for the writes in its old answer.
         let proposal = voter_recovery.proposal.clone();
-        let own = cx.state.config().node;
-        for node in proposal.members.iter().filter(|node| **node != own) {
+        let own_node = cx.state.config().node;
+        for node in proposal.members.iter().filter(|node| **node != own_node) {
             // Sync first. Otherwise a crash could bring back the old voter id, and this node would continue the old log
             // while the members are fenced for the new one.
             cx.defer(FollowUp::SendDurably(*node, StrongMessage::Succeed(proposal.clone())));
@@ -179,7 +179,7 @@ impl Voters {
             return false;
         };
         let group = initial_config.id;
-        if !members.iter().all(|node| cx.view().is_open_to(*node)) {
+        if !members.iter().all(|node| cx.view().exchanges_writes_with(*node)) {
             return false;
         }
         // Give up the old voter id for good, if this node still has it.
@@ -189,9 +189,9 @@ impl Voters {
         cx.fence(epoch, &members);
         let proposal = Proposal { number: cx.state.rng().u64(..), group, after, epoch, members };
         // The initiator need not fetch its own writes, so its answer has an empty vector.
-        let answers =
+        let consents =
             [(cx.state.config().node, (VersionVector::default(), cx.state.lamport()))].into();
-        self.voter_recovery = Some(VoterRecovery { proposal, answers, requested_at: None });
+        self.voter_recovery = Some(VoterRecovery { proposal, consents, requested_at: None });
         true
     }
 
@@ -207,21 +207,22 @@ impl Voters {
         begin_log_alone(cx, log_epoch, epoch);
     }
 
-    /// Records a member's consent, with its version vector (`held`) and Lamport counter. `number` is the id of the
+    /// Records a member's consent, with its version vector (`vector`) and Lamport counter. `proposal_id` is the id of the
     /// proposal that it answers. Returns whether that is the running proposal, and the member was asked.
     pub(crate) fn receive_consent(
         &mut self,
         peer: NodeId,
-        number: u64,
-        held: VersionVector,
+        proposal_id: u64,
+        vector: VersionVector,
         lamport: Lamport,
     ) -> bool {
-        let Some(VoterRecovery { proposal, answers, .. }) = &mut self.voter_recovery else {
+        let Some(VoterRecovery { proposal, consents: answers, .. }) = &mut self.voter_recovery
+        else {
             return false;
         };
-        let was_asked = proposal.number == number && proposal.members.contains(&peer);
+        let was_asked = proposal.number == proposal_id && proposal.members.contains(&peer);
         if was_asked {
-            record_report(answers, peer, held, lamport);
+            record_report(answers, peer, vector, lamport);
         }
         was_asked
     }
@@ -230,29 +231,29 @@ impl Voters {
 /// Enters `epoch` as the only voter of a new group. The group's log begins in the strong epoch `log_epoch`, with this
 /// node's data as its base.
 fn begin_log_alone(cx: &mut Context<'_>, log_epoch: Epoch, epoch: Epoch) {
-    let old = std::mem::take(&mut cx.hard_state.ledger);
+    let old_ledger = std::mem::take(&mut cx.hard_state.ledger);
     let old_config = cx.hard_state.initial_config.clone();
-    let wanted = old_config.as_ref().map_or(old.wanted, |old_config| old_config.wanted);
+    let wanted = old_config.as_ref().map_or(old_ledger.wanted, |old_config| old_config.wanted);
     let mut id = [0; 16];
     cx.state.rng().fill(&mut id);
-    let voter = fresh_voter(cx, &old.voter_set);
+    let voter = fresh_voter(cx, &old_ledger.voter_set);
     let voters: BTreeMap<_, _> = [(voter, cx.state.config().node)].into();
     let mut predecessors =
         old_config.map_or_else(Vec::new, |it| [it.succeeds, vec![it.id]].concat());
-    predecessors.drain(..predecessors.len().saturating_sub(SUCCEEDED_MAX));
+    predecessors.drain(..predecessors.len().saturating_sub(PREDECESSORS_MAX));
     let origin = log_origin(&id, log_epoch);
     let base = Digest(cx.state.vector().clone());
     let (lamport, level) = (cx.state.lamport(), cx.state.level().recorded());
-    let extension = Extension::new(level, &old);
+    let extension = Extension::new(level, &old_ledger);
     let opened = StrongEpoch { epoch: log_epoch, base, lamport, origin, count: 0, extension };
     let hard_state = &mut *cx.hard_state;
     hard_state.ledger = Ledger {
         epoch,
         opened: Some(opened),
         voter_set: voters.clone(),
-        wanted: old.wanted,
-        wall: old.wall,
-        replaced: old.replaced,
+        wanted: old_ledger.wanted,
+        wall: old_ledger.wall,
+        replaced: old_ledger.replaced,
         ..Ledger::default()
     };
     hard_state.consent(InitialConfig { id, voters, wanted, succeeds: predecessors });
@@ -284,7 +285,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
         || !ledger.voter_set.values().all(|node| *node == peer);
     // Even if the ledger lists only the initiator, the consensus library may count this node as a voter already. The
     // initiator was then not the only voter, and this node may have records of decisions of the old log.
-    let is_voter = cx.log.group().is_some_and(|it| it.members().contains(&it.voter()));
+    let is_voter = cx.log.group().is_some_and(|it| it.latest_voters().contains(&it.voter()));
     if !is_same_group || knows_more || is_voter || proposal.epoch <= ledger.epoch {
         return cx.emit(Effect::RequestHandshake(peer));
     }
@@ -298,14 +299,15 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
 }
 
 /// Lets this member write again if it has fenced itself for a recovery that cannot succeed. That is so if a peer's
-/// ledger, `theirs`, lists a voter that this member did not know: the initiator was then not the only voter.
-pub(super) fn lift_recovery_fence(cx: &mut Context<'_>, theirs: &Ledger) {
+/// ledger, `peer_ledger`, lists a voter that this member did not know: the initiator was then not the only voter.
+pub(super) fn lift_recovery_fence(cx: &mut Context<'_>, peer_ledger: &Ledger) {
     let hard_state = &mut *cx.hard_state;
     // `fenced` is the epoch that this member waits for. In a mode switch that is the next epoch, whereas a recovery
     // skips at least one (`new_log_epoch`).
     let is_recovery_fence = hard_state.fenced.0 > hard_state.ledger.epoch.0.saturating_add(1);
     let known_voters: Vec<_> = hard_state.ledger.voter_set.values().copied().collect();
-    if is_recovery_fence && !theirs.voter_set.values().all(|node| known_voters.contains(node)) {
+    if is_recovery_fence && !peer_ledger.voter_set.values().all(|node| known_voters.contains(node))
+    {
         hard_state.fence(Epoch(0), &[]);
     }
 }

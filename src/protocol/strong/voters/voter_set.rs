@@ -17,7 +17,7 @@
 //! be added under a new one.
 //!
 //! The set grows to the requested number of voters (`Ledger::wanted`), as far as there are members. That number is
-//! usually rounded down to an odd one (`Log::voters_among`). If the operator has requested no number, the set also
+//! usually rounded down to an odd one (`Log::voter_count_for`). If the operator has requested no number, the set also
 //! shrinks to three when the other voters stay away.
 //!
 //! Two names from other files recur. A `Group` is the library's instance of one log with its voters. `Phase::Settled`
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use super::Voters;
 use super::handshake::settled_voters;
-use super::replacement::needs_quorum;
+use super::replacement::depends_on_present_voters;
 use crate::protocol::model::config::VOTERS_DEFAULT;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
@@ -40,7 +40,7 @@ use crate::protocol::wire::ledger::{Entry, Phase, Voter};
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// How often a member checks the voter set, and asks to become a voter if there is a vacancy or a voter to replace.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a voter that the ledger has removed stays in the consensus library's configuration, so that its pending
 /// proposals are decided first. Once the library has removed it too, it no longer learns their outcomes, and its
@@ -60,7 +60,7 @@ const SENIORS_FIRST_TIME: Duration = Duration::from_secs(3);
 const SHRINK_AFTER: Duration = Duration::from_secs(10);
 
 /// The size to which the set shrinks when voters stay away. A smaller set would tolerate no failure.
-const SHRUNK_VOTERS: usize = 3;
+const SHRUNK_VOTER_COUNT: usize = 3;
 
 impl Voters {
     /// Whether this member has yet to become a working voter, or the voter set is changing. Stopping a voter is unsafe
@@ -75,7 +75,7 @@ impl Voters {
         {
             return false;
         }
-        if !view.votes(view.state.config().node) {
+        if !view.is_voter(view.state.config().node) {
             // A non-voter may be needed to fill a vacancy, or to replace an unreachable voter. It also waits for a
             // running change, until a peer's handshake reports that the ledger's voters have fully taken over
             // (`peer_settled_voters`).
@@ -102,35 +102,36 @@ impl Voters {
         voter_set.find(|(_, node)| is_long_away(node)).map(|(voter, _)| *voter)
     }
 
-    /// Returns an absent voter to remove, if the set should shrink to `SHRUNK_VOTERS`.
+    /// Returns an absent voter to remove, if the set should shrink to `SHRUNK_VOTER_COUNT`.
     ///
     /// Suppose that two of five voters stay away, and no other member can replace them. The quorum of three then needs
     /// all the remaining voters. If the two are removed, the quorum is two of three, and one more voter may fail.
     fn absent_voter_for_shrink(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.hard_state.ledger;
-        // Shrink only if the operator has not chosen the number of voters. Without `--shards`, `initial_voters` is set
+        // Shrink only if the operator has not chosen the number of voters. Without `--shards`, `initial_voter_count` is set
         // only if this node was started without `--voters`, and `are_voters_fixed` checks the other members' settings.
-        // With `--shards`, `initial_voters` is always set for the control shard, and never for a data shard, which
+        // With `--shards`, `initial_voter_count` is always set for the control shard, and never for a data shard, which
         // therefore does not shrink.
-        let has_no_requested_count = view.launched().is_some_and(|it| it.initial_voters.is_some())
-            && ledger.wanted as usize == VOTERS_DEFAULT
-            && !view.roster.are_voters_fixed();
+        let is_voter_count_default =
+            view.launch().is_some_and(|it| it.initial_voter_count.is_some())
+                && ledger.wanted as usize == VOTERS_DEFAULT
+                && !view.roster.are_voters_fixed();
         let stays_away = |node: &NodeId| {
             self.unreachable_since.get(node).is_some_and(|since| now.since(*since) >= SHRINK_AFTER)
         };
         // Count the members that the set could keep or gain: voters that have not been away for long, and linked
         // non-voters.
         let may_stay =
-            |node: &NodeId| view.votes(*node) || view.gossip.is_linked(view.state, *node);
+            |node: &NodeId| view.is_voter(*node) || view.gossip.is_linked(view.state, *node);
         let staying_count =
             || eligible_members(view).filter(|it| may_stay(it) && !stays_away(it)).count();
-        let shrinks = has_no_requested_count
-            && ledger.voter_set.len() > SHRUNK_VOTERS
-            && staying_count() <= SHRUNK_VOTERS;
+        let should_shrink = is_voter_count_default
+            && ledger.voter_set.len() > SHRUNK_VOTER_COUNT
+            && staying_count() <= SHRUNK_VOTER_COUNT;
         ledger
             .voter_set
             .iter()
-            .find(|(_, node)| shrinks && stays_away(node))
+            .find(|(_, node)| should_shrink && stays_away(node))
             .map(|(voter, _)| *voter)
     }
 
@@ -147,7 +148,7 @@ impl Voters {
             view.gossip.peers().live(*node).is_some()
                 && view.log.progress_of(*voter).is_some_and(is_before_change)
         };
-        view.votes(view.state.config().node)
+        view.is_voter(view.state.config().node)
             && view.has_quorum()
             && (self.absent_voter_for_shrink(view, now).is_some()
                 || group.configurations(ledger.slot).any(has_former_voter)
@@ -158,9 +159,9 @@ impl Voters {
     fn track_unreachable_voters(&mut self, cx: &mut Context<'_>) {
         let others =
             cx.hard_state.ledger.voter_set.values().filter(|node| **node != cx.state.config().node);
-        let away = others.filter(|node| cx.gossip.peers().live(**node).is_none());
+        let unreachable = others.filter(|node| cx.gossip.peers().live(**node).is_none());
         let since = |node: &NodeId| self.unreachable_since.get(node).copied().unwrap_or(cx.now);
-        self.unreachable_since = away.map(|node| (*node, since(node))).collect();
+        self.unreachable_since = unreachable.map(|node| (*node, since(node))).collect();
     }
 
     /// Advances changes of the voter set, and asks to become a voter if there is a vacancy.
@@ -175,14 +176,16 @@ impl Voters {
         self.replace_lost_group(cx);
         self.track_unreachable_voters(cx);
         // This member is waiting for senior members to fill a vacancy, so it must check again.
-        if self.yields_since.is_some() {
+        if self.awaits_seniors_since.is_some() {
             cx.log.poll_later(cx.now);
         }
         let is_recent = |at: Option<Time>, pause| at.is_some_and(|at| cx.now.since(at) < pause);
-        if is_recent(self.checked_at, CHECK_INTERVAL) || is_recent(self.removed_at, HANDOVER_TIME) {
+        if is_recent(self.voters_checked_at, VOTER_CHECK_INTERVAL)
+            || is_recent(self.voter_removed_at, HANDOVER_TIME)
+        {
             return;
         }
-        self.checked_at = Some(cx.now);
+        self.voters_checked_at = Some(cx.now);
         self.manage_voters(cx);
         self.poll_own_vote(cx);
     }
@@ -193,7 +196,7 @@ impl Voters {
     /// The ledger may list this member under a voter id that it has lost along with its records. It then asks to be
     /// added under a new one.
     fn poll_own_vote(&mut self, cx: &mut Context<'_>) {
-        let yields_since = self.yields_since.take().unwrap_or(cx.now);
+        let awaits_seniors_since = self.awaits_seniors_since.take().unwrap_or(cx.now);
         let abstains =
             cx.roster.is_leaving() || cx.roster.abstaining.contains(&cx.state.config().node);
         let ledger = &cx.hard_state.ledger;
@@ -207,15 +210,15 @@ impl Voters {
                 .or_else(|| self.long_absent_voter(cx.view(), cx.now))
                 .is_some()
         };
-        let has_opening = !abstains && (has_vacancy(cx.view()) || may_replace());
-        if listed_id.is_none() && !has_opening {
+        let is_needed_as_voter = !abstains && (has_vacancy(cx.view()) || may_replace());
+        if listed_id.is_none() && !is_needed_as_voter {
             // This member has been removed, or another has filled the vacancy.
             return Self::release_voter_id(cx);
         }
-        // Let senior members ask first. `yields_since` is when this member began to wait for them.
+        // Let senior members ask first. `awaits_seniors_since` is when this member began to wait for them.
         if listed_id.is_none() && seniors_can_fill_vacancies(cx.view()) {
-            self.yields_since = Some(yields_since);
-            if cx.now.since(yields_since) < SENIORS_FIRST_TIME {
+            self.awaits_seniors_since = Some(awaits_seniors_since);
+            if cx.now.since(awaits_seniors_since) < SENIORS_FIRST_TIME {
                 return cx.log.poll_later(cx.now);
             }
         }
@@ -229,9 +232,12 @@ impl Voters {
             // Voters send no log messages to a non-voter. So ask them for handshakes, which are this member's only way
             // to learn that its records are no longer needed.
             Some(true) => {
-                let mut linked: Vec<_> = cx.hard_state.ledger.voter_set.values().copied().collect();
-                linked.retain(|it| cx.gossip.peers().live(*it).is_some());
-                linked.into_iter().for_each(|voter| cx.emit(Effect::RequestHandshake(voter)));
+                let mut linked_voters: Vec<_> =
+                    cx.hard_state.ledger.voter_set.values().copied().collect();
+                linked_voters.retain(|it| cx.gossip.peers().live(*it).is_some());
+                linked_voters
+                    .into_iter()
+                    .for_each(|voter| cx.emit(Effect::RequestHandshake(voter)));
             }
             None => {}
         }
@@ -269,52 +275,53 @@ impl Voters {
             return;
         }
         let ledger = &cx.hard_state.ledger;
-        let Some(mut library_voters) = cx.log.group().map(Group::members) else {
+        let Some(mut library_voters) = cx.log.group().map(Group::latest_voters) else {
             return;
         };
         if !is_manager(cx.view(), &library_voters) {
             return;
         }
-        let voter_set: Vec<Voter> = ledger.voter_set.keys().copied().collect();
+        let ledger_voters: Vec<Voter> = ledger.voter_set.keys().copied().collect();
         // Four voters tolerate no more failures than three. So a set of even size that cannot grow loses one voter,
         // unless it has only two.
-        let is_even_and_cannot_grow = voter_set.len()
-            > voters_among(cx.view(), voter_set.len()).max(2)
+        let is_even_and_cannot_grow = ledger_voters.len()
+            > target_count_for(cx.view(), ledger_voters.len()).max(2)
             && !has_vacancy(cx.view());
         let absent_for_shrink = self.absent_voter_for_shrink(cx.view(), cx.now);
-        let has_too_many = ledger.voter_set.len() > voters_among_eligible(cx.view())
+        let has_too_many = ledger.voter_set.len() > target_count_for_eligible(cx.view())
             || is_even_and_cannot_grow
             || absent_for_shrink.is_some();
         let voter_to_drop = departed_or_abstaining_voter(cx.view()).or(absent_for_shrink);
-        let can_decide = cx.view().has_quorum();
+        let has_quorum = cx.view().has_quorum();
         // Once the library counts a new voter, the quorum may depend on it. So wait until it has reported, under its
         // new voter id, that it has applied the entry that added it.
-        let is_ready = |voter: &Voter| {
+        let has_applied_addition = |voter: &Voter| {
             let progress = cx.log.progress_of(*voter);
             progress.is_some_and(|(_, applied)| applied >= self.last_change_slot)
         };
-        let mut joining =
+        let mut new_voters =
             ledger.voter_set.iter().filter(|(voter, _)| !library_voters.contains(voter));
-        let unready_voter =
-            joining.find(|(voter, _)| !is_ready(voter)).map(|(voter, node)| (*voter, *node));
+        let unready_voter = new_voters
+            .find(|(voter, _)| !has_applied_addition(voter))
+            .map(|(voter, node)| (*voter, *node));
         library_voters.sort_unstable();
         if let Some((voter, node)) = unready_voter {
             if cx.gossip.peers().live(node).is_none() {
-                propose_voters(cx, vec![(voter, None)]);
+                propose_voter_changes(cx, vec![(voter, None)]);
             }
-        } else if library_voters != voter_set {
+        } else if library_voters != ledger_voters {
             // The new set must have a quorum. If the library is busy with another change, the next poll retries.
-            if can_decide {
+            if has_quorum {
                 // The first voter in the order becomes the primary, which drives the log until the next change takes
                 // effect.
-                let order = self.primary.order(cx.view());
+                let order = self.primary.rank_voters(cx.view());
                 cx.log.reconfigure(cx.now, &order);
             }
         } else if has_too_many
-            && can_decide
+            && has_quorum
             && let Some(voter) = voter_to_drop.or_else(|| surplus_voter(cx.view()))
         {
-            propose_voters(cx, vec![(voter, None)]);
+            propose_voter_changes(cx, vec![(voter, None)]);
         }
     }
 
@@ -333,7 +340,7 @@ impl Voters {
             return;
         }
         let Some(group) = cx.log.group() else { return };
-        let mut library_voters = group.members();
+        let mut library_voters = group.latest_voters();
         library_voters.sort_unstable();
         if !library_voters.iter().eq(ledger.voter_set.keys()) {
             // The ledger has changed, but the library has not followed yet, so no further change may begin. But the
@@ -343,9 +350,9 @@ impl Voters {
             let abandoned_id =
                 ledger.voter_of(peer).filter(|voter| !library_voters.contains(voter));
             if let Some(voter) = abandoned_id {
-                propose_voters(cx, vec![(voter, None)]);
+                propose_voter_changes(cx, vec![(voter, None)]);
             } else if library_voters.contains(&voter) && !cx.view().has_quorum() {
-                propose_voters(cx, vec![(voter, Some(peer))]);
+                propose_voter_changes(cx, vec![(voter, Some(peer))]);
             }
             return;
         }
@@ -364,37 +371,38 @@ impl Voters {
         let old_id = ledger.voter_of(peer);
         let replaceable = old_id.or_else(|| departed_or_abstaining_voter(cx.view())).or(absent);
         let is_eligible = may_vote(cx.view(), peer);
-        let is_vacant = has_vacancy(cx.view());
-        if !is_eligible || replaceable.is_none() && !(is_vacant && is_manager) {
+        let can_grow = has_vacancy(cx.view());
+        if !is_eligible || replaceable.is_none() && !(can_grow && is_manager) {
             return;
         }
         // If there is only one voter, it stays until its successor has been added, and is then removed as surplus.
         let is_only_voter = ledger.voter_set.len() == 1;
         // If there is a vacancy, the peer fills it and replaces no other member. Its own old id is still removed.
-        let replaced = replaceable.filter(|_| !is_only_voter && (!is_vacant || old_id.is_some()));
+        let replaced = replaceable.filter(|_| !is_only_voter && (!can_grow || old_id.is_some()));
         let removal = replaced.map(|voter| (voter, None));
-        propose_voters(cx, removal.into_iter().chain([(voter, Some(peer))]).collect());
+        propose_voter_changes(cx, removal.into_iter().chain([(voter, Some(peer))]).collect());
     }
 
     /// Applies a decided change of the voter set. In `changes`, a voter id with a node is added, and one with `None` is
-    /// removed. `after` is the ledger's count of reconfigurations when the change was proposed. The change is ignored
+    /// removed. `reconfigurations_before` is the ledger's count of reconfigurations when the change was proposed. The change is ignored
     /// if another one was decided since.
     pub(crate) fn apply_voter_changes(
         &mut self,
         cx: &mut Context<'_>,
         changes: &[(Voter, Option<NodeId>)],
-        after: u64,
+        reconfigurations_before: u64,
     ) {
         let hard_state = &mut *cx.hard_state;
         // The voter set must not change during a mode switch. The switch relies on a majority of these same voters
         // having stored the data with which the strong epoch begins.
-        if hard_state.ledger.phase != Phase::Settled || after != hard_state.ledger.reconfigurations
+        if hard_state.ledger.phase != Phase::Settled
+            || reconfigurations_before != hard_state.ledger.reconfigurations
         {
             return;
         }
-        let changed =
+        let changed_count =
             changes.iter().filter(|(voter, node)| hard_state.change_voter(*voter, *node)).count();
-        if changed == 0 {
+        if changed_count == 0 {
             // A voter that wants to become primary first proposes an entry that adds itself again, which changes
             // nothing. The module `primary` calls that a campaign. If this is such an entry of this voter, it may now
             // take over.
@@ -408,16 +416,16 @@ impl Voters {
         // Only a removal without a replacement waits for `HANDOVER_TIME`. A replaced voter is gone, or has forgotten
         // its proposals.
         let is_removal_only = changes.iter().all(|(_, node)| node.is_none());
-        self.removed_at = is_removal_only.then_some(cx.now);
+        self.voter_removed_at = is_removal_only.then_some(cx.now);
         self.last_change_slot = cx.hard_state.ledger.slot;
         cx.log.mark_hard_state_changed();
-        self.checked_at = None;
+        self.voters_checked_at = None;
         cx.log.poll_now(cx.now);
         cx.emit(Effect::HandshakeAll);
     }
 
     /// Sets the requested number of voters to `wanted`, if it still is `before`.
-    pub(crate) fn apply_wanted(&mut self, cx: &mut Context<'_>, wanted: u32, before: u32) {
+    pub(crate) fn apply_wanted_voters(&mut self, cx: &mut Context<'_>, wanted: u32, before: u32) {
         cx.log.poll_now(cx.now);
         let ledger = &mut cx.hard_state.ledger;
         if ledger.wanted != before {
@@ -425,7 +433,7 @@ impl Voters {
         }
         ledger.wanted = wanted;
         cx.log.mark_hard_state_changed();
-        self.checked_at = None;
+        self.voters_checked_at = None;
         cx.emit(Effect::HandshakeAll);
     }
 }
@@ -446,40 +454,41 @@ fn candidate_id(cx: &mut Context<'_>) -> Voter {
 
 /// Whether a node is an active member that does not abstain.
 fn may_vote(view: View<'_>, node: NodeId) -> bool {
-    view.roster.active(node).is_some() && !view.roster.abstaining.contains(&node)
+    view.roster.active_origin(node).is_some() && !view.roster.abstaining.contains(&node)
 }
 
 /// Returns the members that may vote, whether or not they do.
 fn eligible_members(view: View<'_>) -> impl Iterator<Item = NodeId> {
-    view.roster.actives().map(|(node, _)| node).filter(move |node| may_vote(view, *node))
+    view.roster.active_members().map(|(node, _)| node).filter(move |node| may_vote(view, *node))
 }
 
 /// Whether every vacancy can be filled by non-voters that are up and joined the cluster before this member. A voter
 /// that is down counts as a vacancy too.
 fn seniors_can_fill_vacancies(view: View<'_>) -> bool {
     let live = || eligible_members(view).filter(|node| view.gossip.is_linked(view.state, *node));
-    let vacancies =
-        voters_among_live(view).saturating_sub(live().filter(|it| view.votes(*it)).count());
-    let own_since = view.roster.since(view.state.config().node);
-    let seniors = live().filter(|it| !view.votes(*it) && view.roster.since(*it) < own_since);
-    seniors.count() >= vacancies.max(1)
+    let vacancy_count =
+        target_count_for_live(view).saturating_sub(live().filter(|it| view.is_voter(*it)).count());
+    let own_joined_at = view.roster.member_since(view.state.config().node);
+    let seniors =
+        live().filter(|it| !view.is_voter(*it) && view.roster.member_since(*it) < own_joined_at);
+    seniors.count() >= vacancy_count.max(1)
 }
 
 /// Returns how many voters there should be, counting all eligible members, whether up or down.
-fn voters_among_eligible(view: View<'_>) -> usize {
-    voters_among(view, eligible_members(view).count())
+fn target_count_for_eligible(view: View<'_>) -> usize {
+    target_count_for(view, eligible_members(view).count())
 }
 
 /// Returns how many voters there could be now, counting only the eligible members that are up. A new voter that is down
 /// would raise the majority without adding a vote.
-fn voters_among_live(view: View<'_>) -> usize {
+fn target_count_for_live(view: View<'_>) -> usize {
     let live = eligible_members(view).filter(|node| view.gossip.is_linked(view.state, *node));
-    voters_among(view, live.count())
+    target_count_for(view, live.count())
 }
 
 /// Whether the voter set should grow.
 pub(super) fn has_vacancy(view: View<'_>) -> bool {
-    view.hard_state.ledger.voter_set.len() < voters_among_live(view)
+    view.hard_state.ledger.voter_set.len() < target_count_for_live(view)
 }
 
 /// Whether this member is linked with a majority of the voters in its ledger.
@@ -490,17 +499,17 @@ pub(crate) fn reaches_voter_majority(view: View<'_>) -> bool {
 }
 
 /// Returns how many voters a cluster of this size should have.
-fn voters_among(view: View<'_>, members: usize) -> usize {
-    view.log.voters_among(view.hard_state.ledger.wanted as usize, members)
+fn target_count_for(view: View<'_>, member_count: usize) -> usize {
+    view.log.voter_count_for(view.hard_state.ledger.wanted as usize, member_count)
 }
 
 /// Returns the voters whose members have left or been retired.
 fn departed_voters(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
-    let gone = move |node: &NodeId| {
-        view.roster.member(*node).is_some() && view.roster.active(*node).is_none()
+    let has_departed = move |node: &NodeId| {
+        view.roster.member(*node).is_some() && view.roster.active_origin(*node).is_none()
     };
     let voter_set = view.hard_state.ledger.voter_set.iter().map(|(voter, node)| (*voter, *node));
-    voter_set.filter(move |(_, node)| gone(node))
+    voter_set.filter(move |(_, node)| has_departed(node))
 }
 
 /// Returns a voter whose member has left or been retired, or else one that abstains. Such a voter is to be replaced.
@@ -512,25 +521,27 @@ fn departed_or_abstaining_voter(view: View<'_>) -> Option<Voter> {
 
 /// Returns the former members that still count as voters, because there is no quorum to remove them.
 pub(crate) fn unremovable_voters(view: View<'_>) -> Vec<NodeId> {
-    let gone = departed_voters(view).filter(|_| needs_quorum(view) && !view.has_quorum());
-    gone.map(|(_, node)| node).collect()
+    let departed =
+        departed_voters(view).filter(|_| depends_on_present_voters(view) && !view.has_quorum());
+    departed.map(|(_, node)| node).collect()
 }
 
 /// Whether strong mode has fewer voters than the members that are up could provide. Voters that have left or been
 /// retired do not count, and a new voter counts only once the consensus library uses it.
 pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
-    let present = view.hard_state.ledger.voter_set.len() - departed_voters(view).count();
+    let remaining_count = view.hard_state.ledger.voter_set.len() - departed_voters(view).count();
     let slot = view.hard_state.ledger.slot;
     let configurations = view.log.group().into_iter().flat_map(|group| group.configurations(slot));
     view.hard_state.is_strong_mode()
-        && configurations.map(<[_]>::len).fold(present, usize::min) < voters_among_live(view)
+        && configurations.map(<[_]>::len).fold(remaining_count, usize::min)
+            < target_count_for_live(view)
 }
 
 /// Whether the cluster has two active members and more than one voter, so that neither member may fail. A new cluster
 /// of two chooses only one voter, but a larger set that shrinks stops at two; see `surplus_voter`.
 pub(crate) fn has_two_voters(view: View<'_>) -> bool {
     let ledger = &view.hard_state.ledger;
-    ledger.voter_set.len() > 1 && ledger.wanted > 1 && view.roster.actives().count() == 2
+    ledger.voter_set.len() > 1 && ledger.wanted > 1 && view.roster.active_members().count() == 2
 }
 
 /// Whether this voter is the manager: the live voter with the lowest id that is also among `library_voters`, preferably
@@ -552,10 +563,10 @@ fn is_manager(view: View<'_>, library_voters: &[Voter]) -> bool {
 ///
 /// The exception is a log that has lost its quorum in eventual mode. It can be replaced by a new log (`replacement`),
 /// and so needs no vote.
-pub(crate) fn has_vote(view: View<'_>) -> bool {
+pub(crate) fn is_vote_needed(view: View<'_>) -> bool {
     let votes =
-        view.votes(view.state.config().node) || view.log.group().is_some_and(Group::is_needed);
-    votes && (needs_quorum(view) || view.has_quorum())
+        view.is_voter(view.state.config().node) || view.log.group().is_some_and(Group::is_needed);
+    votes && (depends_on_present_voters(view) || view.has_quorum())
 }
 
 /// Returns the voters that are down, if stopping this member would cost the cluster a quorum that it needs. That is so
@@ -564,16 +575,20 @@ pub(crate) fn has_vote(view: View<'_>) -> bool {
 pub(crate) fn down_voters_if_vote_is_critical(view: View<'_>) -> Vec<NodeId> {
     let voter_set = &view.hard_state.ledger.voter_set;
     let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
-    let (up, away): (Vec<_>, Vec<_>) =
+    let (up, down): (Vec<_>, Vec<_>) =
         others.partition(|node| view.gossip.peers().live(*node).is_some());
-    let others_suffice = away.is_empty() || up.len() > away.len();
-    if others_suffice || !has_vote(view) || !needs_quorum(view) { Vec::new() } else { away }
+    let others_suffice = down.is_empty() || up.len() > down.len();
+    if others_suffice || !is_vote_needed(view) || !depends_on_present_voters(view) {
+        Vec::new()
+    } else {
+        down
+    }
 }
 
 /// Proposes changes of the voter set. They are ignored if another change is decided first.
-pub(super) fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
-    let after = cx.hard_state.ledger.reconfigurations;
-    cx.log.propose_entry(cx.now, &Entry::Seats { changes, after });
+pub(super) fn propose_voter_changes(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
+    let reconfigurations_before = cx.hard_state.ledger.reconfigurations;
+    cx.log.propose_entry(cx.now, &Entry::Seats { changes, after: reconfigurations_before });
 }
 
 /// Returns the voter to remove from a set that is larger than requested, or has an even size. The extra voter slows
@@ -588,11 +603,11 @@ fn surplus_voter(view: View<'_>) -> Option<Voter> {
     if voter_set.len() < 3 && ledger.wanted > 1 {
         return None;
     }
-    let rank = |(voter, node): &(&Voter, &NodeId)| {
+    let removal_priority = |(voter, node): &(&Voter, &NodeId)| {
         let is_own = **node == view.state.config().node;
         let is_backup = !is_own && Some(**voter) != view.log.primary();
         let is_down = is_backup && view.gossip.peers().live(**node).is_none();
-        (is_down.then_some(Reverse(**voter)), view.roster.since(**node), is_backup, is_own)
+        (is_down.then_some(Reverse(**voter)), view.roster.member_since(**node), is_backup, is_own)
     };
-    voter_set.iter().max_by_key(rank).map(|(voter, _)| *voter)
+    voter_set.iter().max_by_key(removal_priority).map(|(voter, _)| *voter)
 }

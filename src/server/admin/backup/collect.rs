@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{BackupAborted, reachable, serving_replicas, transfer};
+use super::{BackupAborted, reachable_nodes, serving_replicas, transfer};
 use crate::protocol::cluster::table::Placement;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::store::Cursor;
@@ -38,9 +38,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Collector {
     admin: Arc<Admin>,
     /// The shards that have not been started. Their sources are known in advance only with `--local`.
-    waiting: VecDeque<(ShardId, Option<Source>)>,
+    unstarted_shards: VecDeque<(ShardId, Option<Source>)>,
     /// The shard in progress, with the cursor of its next slice.
-    reading: Option<(ShardId, Source, Cursor)>,
+    current_shard: Option<(ShardId, Source, Cursor)>,
 }
 
 /// The replica that a shard is read from. Its `StoreId` changes with a restart or resync, which invalidates cursors.
@@ -58,22 +58,22 @@ impl Collector {
             let store = StoreId::of(replica.lock().shard());
             (replica.id, Some(Source::Local(replica, store)))
         };
-        let waiting = if only_own_replicas {
+        let unstarted_shards = if only_own_replicas {
             admin.replicas.data().into_iter().map(with_local_source).collect()
         } else {
-            admin.host.shards().ids().map(|shard| (shard, None)).collect()
+            admin.host.effective_layout().ids().map(|shard| (shard, None)).collect()
         };
-        Self { admin, waiting, reading: None }
+        Self { admin, unstarted_shards, current_shard: None }
     }
 
     pub(super) fn shards(&self) -> Vec<ShardId> {
-        self.waiting.iter().map(|(shard, _)| *shard).collect()
+        self.unstarted_shards.iter().map(|(shard, _)| *shard).collect()
     }
 
     /// Fails if this node already knows, without querying peers, that a shard cannot be read.
     pub(super) fn check(&self) -> Result<(), BackupAborted> {
         let is_missing = |shard: &ShardId| serving_replicas(&self.admin, *shard).is_empty();
-        let without_source = self.waiting.iter().filter(|(_, source)| source.is_none());
+        let without_source = self.unstarted_shards.iter().filter(|(_, source)| source.is_none());
         let missing: Vec<_> = without_source
             .map(|(shard, _)| *shard)
             .filter(is_missing)
@@ -92,11 +92,11 @@ impl Collector {
 
     /// Returns the next slice, or `None` after the last.
     pub(super) async fn next(&mut self) -> Result<Option<Slice>, BackupAborted> {
-        let (shard, result) = match self.reading.take() {
+        let (shard, result) = match self.current_shard.take() {
             Some((shard, source, cursor)) => {
                 (shard, self.read_slice(shard, &source, cursor).await.map(|slice| (source, slice)))
             }
-            None => match self.waiting.pop_front() {
+            None => match self.unstarted_shards.pop_front() {
                 Some((shard, Some(source))) => {
                     let slice = self.read_slice(shard, &source, Cursor::default()).await;
                     (shard, slice.map(|slice| (source, slice)))
@@ -107,7 +107,7 @@ impl Collector {
         };
         let (source, mut slice) =
             result.map_err(|why| BackupAborted(format!("cannot read shard {shard}: {why}")))?;
-        self.reading = slice.next.take().map(|cursor| (shard, source, cursor));
+        self.current_shard = slice.next.take().map(|cursor| (shard, source, cursor));
         Ok(Some(slice))
     }
 
@@ -117,7 +117,7 @@ impl Collector {
         let mut is_first_attempt = true;
         loop {
             let includes_non_serving = std::mem::take(&mut is_first_attempt);
-            let why = match self.find_source(shard, includes_non_serving).await {
+            let error = match self.find_source(shard, includes_non_serving).await {
                 Some(source) => match self.read_slice(shard, &source, Cursor::default()).await {
                     Ok(slice) => return Ok((source, slice)),
                     Err(why) => why,
@@ -125,7 +125,7 @@ impl Collector {
                 None => "no live replica is up to date; see `quorumor shards`".to_owned(),
             };
             if Instant::now() >= deadline {
-                return Err(why);
+                return Err(error);
             }
             task::sleep(POLL_INTERVAL).await;
         }
@@ -139,18 +139,18 @@ impl Collector {
     /// arrive, so only the first attempt sets this.
     async fn find_source(&self, shard: ShardId, includes_non_serving: bool) -> Option<Source> {
         let deadline = Instant::now() + CATCH_UP_TIME;
-        let mut reads_first = true;
-        let mut replicas = self.describe_replicas(shard, reads_first).await;
+        let mut does_quorum_read = true;
+        let mut replicas = self.describe_replicas(shard, does_quorum_read).await;
         // One quorum read is enough. The polls below only wait for a replica to catch up.
-        reads_first = false;
-        let mut wanted = VersionVector::default();
+        does_quorum_read = false;
+        let mut required_writes = VersionVector::default();
         for (_, replica) in replicas.iter().filter(|(_, it)| includes_non_serving || it.is_serving)
         {
-            wanted.join(&replica.held);
+            required_writes.merge_across_folds(&replica.held);
         }
         loop {
             let is_up_to_date = |replica: &Described| {
-                replica.is_serving && replica.held.covers_across_folds(&wanted)
+                replica.is_serving && replica.held.covers_across_folds(&required_writes)
             };
             match replicas.iter().find(|(_, replica)| is_up_to_date(replica)) {
                 Some((peer, replica)) if *peer == self.admin.host.id => {
@@ -160,26 +160,26 @@ impl Collector {
                 None if replicas.is_empty() || Instant::now() >= deadline => return None,
                 None => task::sleep(POLL_INTERVAL).await,
             }
-            replicas = self.describe_replicas(shard, reads_first).await;
+            replicas = self.describe_replicas(shard, does_quorum_read).await;
         }
     }
 
     /// Asks a shard's reachable replicas for their version vectors. The answers are sorted by preference as a source:
     /// this node's replica first, and any that are being replaced last.
     ///
-    /// With `reads_first`, a replica in strong mode first does a quorum read, which brings it up to date.
+    /// With `does_quorum_read`, a replica in strong mode first does a quorum read, which brings it up to date.
     async fn describe_replicas(
         &self,
         shard: ShardId,
-        reads_first: bool,
+        does_quorum_read: bool,
     ) -> Vec<(NodeId, Described)> {
         let stored = self.admin.requests.router.table();
         let placement = stored.table.placement(shard).cloned().unwrap_or_else(Placement::default);
-        let mut peers = reachable(&self.admin, placement.nodes());
+        let mut peers = reachable_nodes(&self.admin, placement.nodes());
         let is_replaced = |peer| placement.joining().any(|(_, replaces)| replaces == Some(peer));
         peers.sort_by_key(|peer| *peer != self.admin.host.id && is_replaced(*peer));
         let query = |peer| {
-            let request = Request::Describe { reads_first };
+            let request = Request::Describe { reads_first: does_quorum_read };
             (peer, task::spawn(transfer::call(Arc::clone(&self.admin), peer, shard, request)))
         };
         let mut replicas = Vec::new();
@@ -201,11 +201,11 @@ impl Collector {
             Source::Local(replica, store) => return transfer::slice(replica, *store, &cursor),
             Source::Remote(peer, store) => (*peer, Request::Slice(*store, cursor)),
         };
-        let what = match transfer::call(Arc::clone(&self.admin), peer, shard, request).await {
+        let problem = match transfer::call(Arc::clone(&self.admin), peer, shard, request).await {
             Some(Response::Slice(slice)) => return slice,
             Some(_) => "handed it over meanwhile; try again when `quorumor shards` shows no moves",
             None => "stopped answering; try again",
         };
-        Err(format!("{} {what}", display_name(self.admin.replicas.home.lock().shard(), peer)))
+        Err(format!("{} {problem}", display_name(self.admin.replicas.home.lock().shard(), peer)))
     }
 }

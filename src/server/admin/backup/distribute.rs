@@ -33,7 +33,7 @@ pub(crate) async fn distribute(
     cells: Vec<BackedUp>,
     counts: &mut Restored,
 ) -> Result<(), RestoreError> {
-    let layout = admin.host.shards();
+    let layout = admin.host.effective_layout();
     let mut batches: BTreeMap<ShardId, VecDeque<BackedUp>> = BTreeMap::new();
     for cell in cells.into_iter().filter(|BackedUp(kept)| !kept.cell.key.is_internal()) {
         if cell.is_deletion() {

@@ -1,23 +1,23 @@
 //! Decides whether a node's data is complete enough for a backup.
 //!
-//! A node that knows that its copy is partial refuses, so that a good backup is not replaced by a bad one. A `Gap` is
+//! A node that knows that its copy is partial refuses, so that a good backup is not replaced by a bad one. A `MissingData` is
 //! the reason why a copy is known to be partial. A node that may only be stale makes the backup with a warning, because
 //! operators must be able to rescue data from broken clusters. In a partitioned cluster, each replica also checks its
 //! own copy when the backup asks it (module `transfer`).
 
 use crate::protocol::diagnosis::Service;
-use crate::protocol::model::replica_state::Gap;
+use crate::protocol::model::replica_state::MissingData;
 use crate::server::admin::{Admin, diagnosis};
 use crate::server::replica::Replica;
 
 /// A refusal to back up a partial copy.
 #[derive(Debug, thiserror::Error)]
 #[error("this node has only part of the data, because {0}: back up another node, or {remedy}", remedy = remedy(*.0))]
-pub(crate) struct Partial(Gap);
+pub(crate) struct Partial(MissingData);
 
-fn remedy(gap: Gap) -> &'static str {
+fn remedy(gap: MissingData) -> &'static str {
     match gap {
-        Gap::Syncing => "try again later",
+        MissingData::Syncing => "try again later",
         _ => "try again after it has synced; `quorumor backup --local` saves what it has",
     }
 }
@@ -38,16 +38,16 @@ pub(super) fn check(
     // Gaps at this node matter only if the backup must read its replicas. A full backup of a partitioned cluster picks
     // a complete replica of each shard, at any node.
     if is_unpartitioned || only_own_replicas {
-        gaps.extend(replicas.iter().filter_map(|replica| replica.lock().shard().gap()));
+        gaps.extend(replicas.iter().filter_map(|replica| replica.lock().shard().missing_data()));
     }
     // A damaged or empty node may have lost its roster too. It then believes that it is the only member, and reports no
     // gap. So assume a gap until the node has synced with a peer.
     if has_never_synced && is_damaged {
-        gaps.push(Gap::Damaged);
+        gaps.push(MissingData::Damaged);
     } else if has_never_synced && admin.replicas.home.lock().shard().store().keys_live() == 0 {
-        gaps.push(Gap::NeverSynced);
+        gaps.push(MissingData::NeverSynced);
     }
-    if let Some(gap) = gaps.iter().find(|gap| !only_own_replicas || **gap == Gap::Syncing) {
+    if let Some(gap) = gaps.iter().find(|gap| !only_own_replicas || **gap == MissingData::Syncing) {
         return Err(Partial(*gap));
     }
     let diagnosis = diagnosis::of(admin);
@@ -72,9 +72,9 @@ pub(super) fn check(
 
 /// Returns why a backup would refuse this replica's copy, if it would. A data shard of a partitioned cluster is checked
 /// on its own. An unpartitioned node gets the whole `check`.
-pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
-    if replica.is_placed {
-        replica.lock().shard().gap()
+pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<MissingData> {
+    if replica.is_data_shard {
+        replica.lock().shard().missing_data()
     } else {
         let (is_unpartitioned, only_own_replicas) = (true, false);
         check(admin, is_unpartitioned, only_own_replicas).err().map(|Partial(gap)| gap)

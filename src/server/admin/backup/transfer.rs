@@ -15,7 +15,7 @@ use async_std::task;
 use futures_lite::future;
 
 use super::write::write;
-use super::{RestoreError, SLICE_BYTES, reachable};
+use super::{RestoreError, SLICE_BYTES, reachable_nodes};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::operation::{Keys, Operation};
@@ -44,14 +44,14 @@ pub(super) async fn call(
     request: Request,
 ) -> Option<Response> {
     let request = rpc::Request::Transfer(shard, request);
-    let answered = admin.host.call(peer, request);
-    let unlinked = async {
-        while !reachable(&admin, [peer].into_iter()).is_empty() {
+    let response_future = admin.host.call(peer, request);
+    let link_lost = async {
+        while !reachable_nodes(&admin, [peer].into_iter()).is_empty() {
             task::sleep(LINK_POLL_INTERVAL).await;
         }
         None
     };
-    match future::or(answered, unlinked).await? {
+    match future::or(response_future, link_lost).await? {
         rpc::Response::Transfer(response) => Some(response),
         _ => None,
     }
@@ -59,8 +59,8 @@ pub(super) async fn call(
 
 /// Answers a request for this node's replica of `shard`.
 pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request) -> Response {
-    // `is_placed` is true for a data shard of a partitioned cluster, and so rules out the control shard.
-    let Some(replica) = replicas.get(shard).filter(|replica| replica.is_placed) else {
+    // `is_data_shard` is true for a data shard of a partitioned cluster, and so rules out the control shard.
+    let Some(replica) = replicas.get(shard).filter(|replica| replica.is_data_shard) else {
         return Response::Absent;
     };
     match request {
@@ -87,7 +87,7 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
 }
 
 /// Returns the replica's version vector, and whether it can be a backup's source: it must serve requests, and must not
-/// know of any data that it lacks (a `gap`). With `reads_first`, a replica in strong mode first catches up with the
+/// know of any data that it lacks (a `missing_data`). With `reads_first`, a replica in strong mode first catches up with the
 /// log.
 async fn describe(replica: &Replica, reads_first: bool) -> Described {
     let is_eventual = || replica.is_local();
@@ -98,7 +98,7 @@ async fn describe(replica: &Replica, reads_first: bool) -> Described {
     }
     let guard = replica.lock();
     let (store, held) = (StoreId::of(guard.shard()), guard.shard().vector().to_send());
-    let is_serving = guard.is_serving() && guard.shard().gap().is_none();
+    let is_serving = guard.is_serving() && guard.shard().missing_data().is_none();
     Described { store, is_serving, held }
 }
 
@@ -114,7 +114,7 @@ async fn restore(replica: &Replica, records: &[u8]) -> Progress {
             RestoreError::Unwritable { reason } => reason,
             other => other.to_string(),
         })?;
-        replica.synced().await.map_err(|stopped| stopped.to_string())
+        replica.sync_and_wait().await.map_err(|stopped| stopped.to_string())
     };
     let result = timeout(RESTORE_TIMEOUT, work).await;
     let error = match result {

@@ -23,13 +23,13 @@ pub(crate) async fn write(
     total: &mut Restored,
 ) -> Result<(), RestoreError> {
     while !cells.is_empty() {
-        replica.disk_caught_up().await;
+        replica.wait_for_disk().await;
         let restored = {
             let mut guard = replica.lock();
             if !guard.is_serving() {
                 break;
             }
-            if let Some(reason) = replica.refuses_growth() {
+            if let Some(reason) = replica.growth_refusal() {
                 return Err(RestoreError::Unwritable { reason });
             }
             guard.change(|shard, now, output| shard.restore(now, cells, BATCH_BYTES, total, output))
@@ -56,22 +56,22 @@ async fn restore_through_log(
 ) -> Result<(), RestoreError> {
     let value_bytes_max = replica.lock().shard().config().value_bytes_max;
     let mut counts = Restored::default();
-    let (parts, cells_taken) =
-        RestoreBatch::take(cells, value_bytes_max, &mut counts).map_err(RestoreError::Refused)?;
+    let (parts, cells_taken) = RestoreBatch::next_batches(cells, value_bytes_max, &mut counts)
+        .map_err(RestoreError::Refused)?;
     let is_split = parts.len() > 1;
     for mut part in parts {
         // A restore skips keys that already exist. So mark a later part of a key that an earlier part has created, or
         // it would be skipped too.
         part.continues = counts.restored > 0;
-        let (key, moment) = (part.key(), moment());
+        let (key, moment) = (part.first_key(), moment());
         let propose = |guard: &mut ShardGuard<'_>, token| {
-            if let Some(why) = replica.refuses_growth() {
-                return Some(Outcome::failed(Failure::Reported(why)));
+            if let Some(why) = replica.growth_refusal() {
+                return Some(Outcome::failed(Failure::Text(why)));
             } else if guard.shard().is_full() {
                 return Some(Outcome::failed(Failure::OutOfMemory));
             }
             guard.change(|shard, now, output| {
-                let call = StrongInput::Call(Requester::Client(token, now), part.call(moment));
+                let call = StrongInput::Call(Requester::Client(token, now), part.to_call(moment));
                 shard.run_strong(now, call, output)
             });
             // No immediate outcome: it arrives from the log, under `token`.
@@ -80,7 +80,7 @@ async fn restore_through_log(
         let outcome = replica.submit_with(propose).await;
         let may_be_partial = part.continues || (is_split && outcome.may_have_written());
         let mut reason = match outcome.answer {
-            Ok(answer) => match RestoreBatch::outcome(&answer) {
+            Ok(answer) => match RestoreBatch::decode_answer(&answer) {
                 Some(part_counts) => {
                     counts.add(part_counts);
                     continue;

@@ -39,7 +39,7 @@ pub(crate) struct Apply {
     /// The last key that was tried at the current replica.
     last_key: Option<Key>,
     /// How many orphans were applied so far.
-    applied: usize,
+    applied_count: usize,
     /// The first failure.
     error: Option<String>,
 }
@@ -81,7 +81,15 @@ impl Apply {
             return Err(LevelTooLow(level));
         }
         let (admin, replicas) = (Arc::clone(admin), admin.replicas.data());
-        Ok(Self { admin, overwrites, level, replicas, last_key: None, applied: 0, error: None })
+        Ok(Self {
+            admin,
+            overwrites,
+            level,
+            replicas,
+            last_key: None,
+            applied_count: 0,
+            error: None,
+        })
     }
 
     /// Applies the next batch and returns the keys that it skipped, or `None` at the end.
@@ -99,7 +107,7 @@ impl Apply {
             // Wait until the dismissal is durable, but ignore an error. One can occur because a replica that was kept
             // only for its orphans may be deleted as soon as they are dismissed. It does no harm, because the orphans
             // are already durably marked as applied.
-            let _ = replica.synced().await;
+            let _ = replica.sync_and_wait().await;
         }
         // This replica is finished or has failed. Go on with the next one.
         self.last_key = None;
@@ -110,12 +118,12 @@ impl Apply {
     pub(crate) fn finish(self) -> Summary {
         let replicas = self.admin.replicas.data();
         let remaining: usize =
-            replicas.iter().map(|it| it.lock().shard().orphan_store().unapplied()).sum();
+            replicas.iter().map(|it| it.lock().shard().orphan_store().unapplied_count()).sum();
         // A node that has just returned may not have found its orphans yet. Report that, and not a success.
-        let is_too_early = self.applied + remaining == 0
+        let is_too_early = self.applied_count + remaining == 0
             && replicas.iter().any(|it| it.lock().shard().may_gain_orphans());
         let error = self.error.or_else(|| is_too_early.then(|| NOT_CAUGHT_UP.to_owned()));
-        Summary { applied: self.applied, remaining, error }
+        Summary { applied: self.applied_count, remaining, error }
     }
 
     /// Returns the replica's next keys with unapplied orphans: about `BATCH_BYTES` of them, but at least one key.
@@ -123,7 +131,7 @@ impl Apply {
         let guard = replica.lock();
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         while let Some((key, orphans)) =
-            guard.shard().orphan_store().next_key(self.last_key.as_ref())
+            guard.shard().orphan_store().next_unapplied_key(self.last_key.as_ref())
         {
             let bytes: usize = orphans.clone().map(Orphan::bytes).sum();
             batch_bytes += bytes;
@@ -158,8 +166,8 @@ impl Apply {
             }
         }
         replica.lock().change(|shard, _, output| shard.mark_orphans_applied(&applied_dots, output));
-        self.applied += applied_dots.len();
-        let synced = replica.synced().await;
+        self.applied_count += applied_dots.len();
+        let synced = replica.sync_and_wait().await;
         synced.map_err(|error| format!("cannot record which orphans were applied: {error}"))?;
         Ok(skipped)
     }
@@ -172,7 +180,7 @@ impl Apply {
         let keys = batch.iter().map(|(key, orphans)| orphaned_key(key, orphans, self.level));
         let step = Step::Adopt { keys: keys.collect(), overwrites: self.overwrites };
         let task = Task::new(Context::default(), step);
-        match self.admin.requests.submit(Client::default(), &task).await.checked() {
+        match self.admin.requests.submit(Client::default(), &task).await.into_checked_answer() {
             Ok(Answer::Array(answers)) => Ok(Some(answers)),
             Ok(_) => Err("the reply is malformed".to_owned()),
             Err(failure) if is_too_large(&failure) => Ok(None),
@@ -185,7 +193,9 @@ impl Apply {
 fn dismiss_if_applied(replica: &Replica) -> bool {
     replica.lock().change(|shard, _, output| {
         let count = shard.strong_status().orphans;
-        count > 0 && shard.orphan_store().unapplied() == 0 && shard.dismiss_orphans(count, output)
+        count > 0
+            && shard.orphan_store().unapplied_count() == 0
+            && shard.dismiss_orphans(count, output)
     })
 }
 

@@ -40,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// How long one attempt to leave the control shard may take, and the pause before the next.
-const ATTEMPT_TIME: Duration = Duration::from_secs(10);
+const LEAVE_ATTEMPT_TIME: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a stopping node waits while its hand-over makes no progress.
@@ -68,18 +68,18 @@ pub(crate) enum DrainError {
 }
 
 /// Tracks whether a stopping node's hand-over still advances.
-struct Progress {
+struct HandoverProgress {
     deadline: Instant,
     /// The table's version plus the number of slots that this node's logs have applied. A move raises the version, and
     /// a change of voters is applied as a slot. So any change of the sum counts as progress.
-    progress_sum: u64,
+    progress_counter: u64,
     /// When the hand-over counts as stalled, unless it makes progress first.
     stalls_at: Instant,
 }
 
-impl Progress {
+impl HandoverProgress {
     fn new(deadline: Instant) -> Self {
-        Self { deadline, progress_sum: 0, stalls_at: Instant::now() + STALL_TIME }
+        Self { deadline, progress_counter: 0, stalls_at: Instant::now() + STALL_TIME }
     }
 
     /// Returns how long a single operation, such as an edit of the table, may take.
@@ -92,13 +92,16 @@ impl Progress {
     /// deadline has not passed.
     fn is_advancing(&mut self, replicas: &Replicas, overview: &Overview) -> bool {
         let replicas = replicas.data();
-        let slots = replicas.iter().filter_map(|it| it.lock().shard().strong_status().applied);
-        let progress_sum = overview.table().version + slots.sum::<u64>();
+        let applied_slots =
+            replicas.iter().filter_map(|it| it.lock().shard().strong_status().applied);
+        let progress_counter = overview.table().version + applied_slots.sum::<u64>();
         let is_sending = replicas.iter().any(|replica| {
             let (deltas_sending, _receiving) = replica.lock().shard().exchanges();
             deltas_sending > 0
         });
-        if std::mem::replace(&mut self.progress_sum, progress_sum) != progress_sum || is_sending {
+        if std::mem::replace(&mut self.progress_counter, progress_counter) != progress_counter
+            || is_sending
+        {
             self.stalls_at = Instant::now() + STALL_TIME;
         }
         overview.has_quorum && Instant::now() < self.stalls_at.min(self.deadline)
@@ -119,10 +122,9 @@ impl Partitioned {
             return Ok(0);
         }
         let (result, version) =
-            self.partition.edit(|table| departure::begin(table, &overview)).await?;
-        result.map_err(|TooFewNodes { remaining, wanted }| DrainError::TooFew {
-            remaining,
-            wanted,
+            self.partition.edit(|table| departure::begin_drain(table, &overview)).await?;
+        result.map_err(|TooFewNodes { remaining_nodes: remaining, replica_count: wanted }| {
+            DrainError::TooFew { remaining, wanted }
         })?;
         log::info!("leaving the cluster: handing over this node's replicas");
         Ok(version)
@@ -134,7 +136,7 @@ impl Partitioned {
         version: u64,
         within: Duration,
     ) -> Result<(), DrainError> {
-        let began = Instant::now();
+        let began_at = Instant::now();
         while timeout(POLL_INTERVAL, self.host.stopping.left()).await.is_err() {
             let overview = self.partition.overview();
             // This node's copy of the table may not have the draining mark yet.
@@ -144,7 +146,7 @@ impl Partitioned {
                 || self.host.stopping.is_leaving();
             if !is_leaving {
                 return Err(DrainError::NotLeaving);
-            } else if began.elapsed() >= within {
+            } else if began_at.elapsed() >= within {
                 return Err(DrainError::Unfinished);
             }
         }
@@ -159,7 +161,7 @@ impl Partitioned {
             return Err(DrainError::NotLeaving);
         }
         let (was_draining, _) =
-            self.partition.edit(|table| departure::cancel(table, self.host.id)).await?;
+            self.partition.edit(|table| departure::cancel_drain(table, self.host.id)).await?;
         if was_draining { Ok(()) } else { Err(DrainError::NotLeaving) }
     }
 
@@ -179,7 +181,7 @@ impl Partitioned {
             Ok(()) | Err(DrainError::NotLeaving) => Err(timed_out),
             // The drain could not be cancelled, usually because the node is already leaving the roster. Give it time to
             // finish that.
-            Err(_) => timeout(ATTEMPT_TIME, self.host.stopping.left())
+            Err(_) => timeout(LEAVE_ATTEMPT_TIME, self.host.stopping.left())
                 .await
                 .map_err(|_| LeaveError::Leaving),
         }
@@ -230,18 +232,20 @@ impl Partitioned {
     /// vote in a shard with fewer than three voters, whose quorum needs every vote. Gives up as soon as no node is left
     /// to take them, as when all stop together.
     async fn evacuate(&self, deadline: Instant) {
-        let overview = self.partition.overview();
+        let initial_overview = self.partition.overview();
         let shards_needing_vote = self
             .partition
             .serving()
             .into_iter()
             .filter(|replica| drain::is_needed_for_quorum(replica));
         let shards_needing_vote: Vec<_> = shards_needing_vote.map(|replica| replica.id).collect();
-        if !departure::must_evacuate(&overview, &shards_needing_vote) {
+        if !departure::must_evacuate(&initial_overview, &shards_needing_vote) {
             return;
         }
-        let begin = |table: &mut Table| departure::evacuate(table, &overview, &shards_needing_vote);
-        let mut progress = Progress::new(deadline);
+        let begin = |table: &mut Table| {
+            departure::begin_evacuation(table, &initial_overview, &shards_needing_vote)
+        };
+        let mut progress = HandoverProgress::new(deadline);
         let operation_timeout = progress.operation_timeout();
         // This fails on a timeout, if the table cannot be changed, or (`false`) if no other node can take replicas.
         let Ok(Ok((true, version))) = timeout(operation_timeout, self.partition.edit(begin)).await
@@ -252,10 +256,11 @@ impl Partitioned {
         loop {
             let latest = self.partition.overview();
             let table = latest.table();
-            let pending =
-                latest.shards_where(|_, placement| departure::is_evacuating(&overview, placement));
-            if table.version >= version && pending.is_empty() {
-                if latest.shards_of(overview.me).is_empty() {
+            let pending_shards = latest.shards_where(|_, placement| {
+                departure::is_evacuating(&initial_overview, placement)
+            });
+            if table.version >= version && pending_shards.is_empty() {
+                if latest.shards_of(initial_overview.me).is_empty() {
                     // The node has no replica left, so the task `leave_when_drained` makes it leave the roster. Wait
                     // briefly for that. Stopping is safe even if it does not happen.
                     let _ = timeout(operation_timeout, self.host.stopping.left()).await;
@@ -266,7 +271,7 @@ impl Partitioned {
             if !progress.is_advancing(&self.replicas, &latest) || has_no_eligible_node() {
                 return log::warn!(
                     "stopping without having handed over {}",
-                    format_shards(&pending)
+                    format_shards(&pending_shards)
                 );
             }
             Timer::after(STOP_POLL_INTERVAL).await;
@@ -279,23 +284,26 @@ impl Partitioned {
     /// Such a shard may still have a replica at a *resting* node, which has stopped cleanly and normally keeps its
     /// place in the table. This removes that replica from the table, so that the planner adds one at a live node.
     async fn await_replacements(&self, deadline: Instant) {
-        let (mut progress, mut has_logged) = (Progress::new(deadline), false);
+        let (mut progress, mut has_logged) = (HandoverProgress::new(deadline), false);
         loop {
             let overview = self.partition.overview();
-            let pending = overview.shards_where(|shard, placement| {
+            let pending_shards = overview.shards_where(|shard, placement| {
                 departure::is_temporarily_needed(&overview, placement, || {
                     self.is_needed_as_voter(shard)
                 })
             });
-            if pending.is_empty() {
+            if pending_shards.is_empty() {
                 return;
             } else if !progress.is_advancing(&self.replicas, &overview) {
                 return log::warn!(
                     "stopping although {} cannot serve without it",
-                    format_shards(&pending)
+                    format_shards(&pending_shards)
                 );
             } else if !std::mem::replace(&mut has_logged, true) {
-                log::info!("waiting until {} can serve without this node", format_shards(&pending));
+                log::info!(
+                    "waiting until {} can serve without this node",
+                    format_shards(&pending_shards)
+                );
             }
             let Overview { layout, resting, up, me, .. } = &overview;
             let remove_resting =
@@ -328,7 +336,7 @@ impl Partitioned {
         else {
             return;
         };
-        match self.members.leave(ATTEMPT_TIME).await {
+        match self.members.leave(LEAVE_ATTEMPT_TIME).await {
             Ok(()) => log::info!("all replicas are handed over: this node has left the cluster"),
             Err(LeaveError::Leaving) => {}
             Err(error) => {
@@ -348,14 +356,15 @@ impl Partitioned {
 
 /// Lets a draining node leave once it holds nothing. Runs until the node is closed or dropped.
 pub(super) async fn leave_when_drained(weak: Weak<Partitioned>) {
-    while let Some(node) = weak.upgrade().filter(|node| !node.host.is_closed()) {
-        let is_due = is_drained(&node.partition.table().table, node.host.id)
-            && node.replicas.data().is_empty()
-            && !node.host.stopping.is_leaving();
+    while let Some(partitioned) = weak.upgrade().filter(|partitioned| !partitioned.host.is_closed())
+    {
+        let is_due = is_drained(&partitioned.partition.table().table, partitioned.host.id)
+            && partitioned.replicas.data().is_empty()
+            && !partitioned.host.stopping.is_leaving();
         if is_due {
-            node.finish_leave().await;
+            partitioned.finish_leave().await;
         }
-        drop(node);
+        drop(partitioned);
         let next =
             if is_due { Alarm::new(Instant::now() + RETRY_PAUSE) } else { tick(POLL_INTERVAL) };
         next.await;

@@ -100,16 +100,17 @@ pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice
 
 /// Describes the nodes that a new cluster still needs to form, as the text that follows "waiting for".
 pub(super) fn describe_missing_nodes(overview: &Overview) -> Option<String> {
-    (overview.missing > 0).then(|| {
-        let (missing, layout) = (counted(overview.missing, "more node"), overview.layout);
+    (overview.missing_node_count > 0).then(|| {
+        let (missing, layout) = (counted(overview.missing_node_count, "more node"), overview.layout);
         format!("{missing} to form the cluster; start each with --join CODE, or with the secret and {layout}")
     })
 }
 
 /// Formats shards as `shard 3` or `shards 3, 5`.
 pub(super) fn format_shards(shards: &[ShardId]) -> String {
-    let named: Vec<_> = shards.iter().take(SHARDS_NAMED_MAX).map(|it| it.0.to_string()).collect();
-    match (shards.len(), named.join(", ")) {
+    let listed_ids: Vec<_> =
+        shards.iter().take(SHARDS_NAMED_MAX).map(|it| it.0.to_string()).collect();
+    match (shards.len(), listed_ids.join(", ")) {
         (1, one) => format!("shard {one}"),
         (..=SHARDS_NAMED_MAX, all) => format!("shards {all}"),
         (count, first) => format!("shards {first} and {} more", count - SHARDS_NAMED_MAX),
@@ -142,7 +143,7 @@ fn trouble_notice(
     trouble: Trouble,
     shards: &[ShardId],
 ) -> ShardNotice {
-    let wanted = overview.layout.replicas();
+    let wanted_copies = overview.layout.replicas();
     let (kind, text) = match trouble {
         Trouble::Down(node) => return down_notice(overview, node),
         Trouble::Lost => (
@@ -197,11 +198,11 @@ fn trouble_notice(
             (NoticeKind::UnderReplicated, text)
         }
         Trouble::UnderReplicated => {
-            let remedy = match wanted.saturating_sub(overview.eligible_nodes(overview.table()).count()) {
+            let remedy = match wanted_copies.saturating_sub(overview.eligible_nodes(overview.table()).count()) {
                 0 => "New copies are being made".to_owned(),
                 missing => format!("Start {}", counted(missing, "more node")),
             };
-            (NoticeKind::UnderReplicated, format!("fewer than {wanted} copies. {remedy}"))
+            (NoticeKind::UnderReplicated, format!("fewer than {wanted_copies} copies. {remedy}"))
         }
         Trouble::LostVoters => (
             NoticeKind::UnderReplicated,
@@ -220,10 +221,10 @@ fn trouble_notice(
 fn down_notice(overview: &Overview, node: NodeId) -> ShardNotice {
     // Plan the next table as if the absent members that hold replicas were up. If a shard of this member moves in that
     // table, the move is due and waits for the member.
-    let planned_table = overview.planned_table(&overview.awaited());
+    let planned_table = overview.planned_table(&overview.expected_members());
     let its_shards =
         || planned_table.shards.iter().filter(|placement| placement.role(node).is_some());
-    let blocks = if its_shards().any(Placement::is_moving) {
+    let blocking_note = if its_shards().any(Placement::is_moving) {
         " and blocks a move"
     } else if planned_table.mode == Mode::Strong
         && its_shards().any(|placement| !placement.is_settled)
@@ -233,7 +234,7 @@ fn down_notice(overview: &Overview, node: NodeId) -> ShardNotice {
         ""
     };
     let text = format!(
-        "{} is down with {}{blocks}: start it, or run `quorumor retire {:.8}` if it will not return",
+        "{} is down with {}{blocking_note}: start it, or run `quorumor retire {:.8}` if it will not return",
         label(overview, node),
         counted(overview.shards_of(node).len(), "replica"),
         node.to_string(),
@@ -242,13 +243,13 @@ fn down_notice(overview: &Overview, node: NodeId) -> ShardNotice {
 }
 
 fn leaving_notice(overview: &Overview, node: NodeId) -> ShardNotice {
-    let eligible_nodes = overview.eligible_nodes(overview.table()).count();
-    let waits = match overview.layout.replicas().saturating_sub(eligible_nodes) {
+    let eligible_count = overview.eligible_nodes(overview.table()).count();
+    let missing_nodes_note = match overview.layout.replicas().saturating_sub(eligible_count) {
         0 => String::new(),
         missing => format!(", which needs {}", counted(missing, "more node")),
     };
     let text = format!(
-        "{} is leaving and has {} to hand over{waits}; `quorumor leave --cancel` at that node keeps it",
+        "{} is leaving and has {} to hand over{missing_nodes_note}; `quorumor leave --cancel` at that node keeps it",
         label(overview, node),
         counted(overview.shards_of(node).len(), "replica"),
     );

@@ -34,7 +34,7 @@ use crate::server::rpc;
 use crate::server::rpc::recovery::{MERGE_TIME, Request, Response};
 
 /// How long a step is retried while the survivors disagree on which nodes are up, or the table cannot be changed.
-const AGREEMENT_TIME: Duration = Duration::from_secs(20);
+const STEP_RETRY_TIME: Duration = Duration::from_secs(20);
 
 /// How many shards are recovered at once: half of the 64 requests that a peer serves concurrently.
 const SHARDS_AT_ONCE_MAX: usize = 32;
@@ -60,7 +60,7 @@ pub(super) struct ClusterRecovery<'a> {
 impl ClusterRecovery<'_> {
     /// Runs all steps, or for a dry run only the first.
     pub(super) async fn run(&self) -> Result<RecoveryReport, RecoverError> {
-        let began = Instant::now();
+        let began_at = Instant::now();
         let (control_plan, plans) = loop {
             let error = match self.plan_all().await {
                 Ok(planned) => break planned,
@@ -70,8 +70,8 @@ impl ClusterRecovery<'_> {
             // crash. So retry for `DETECTION_TIME`. Other errors, such as survivors that disagree on who is up, are
             // retried for longer.
             let is_refusal = matches!(error, RecoverError::Refused(_));
-            let retry_time = if is_refusal { DETECTION_TIME } else { AGREEMENT_TIME };
-            if began.elapsed() >= retry_time {
+            let retry_time = if is_refusal { DETECTION_TIME } else { STEP_RETRY_TIME };
+            if began_at.elapsed() >= retry_time {
                 return Err(error);
             }
             sleep(POLL_INTERVAL).await;
@@ -102,16 +102,17 @@ impl ClusterRecovery<'_> {
 
     /// Collects the replicas of all reachable nodes. Fails unless they agree on which nodes are up.
     async fn survey(&self) -> Result<Survey, String> {
-        let (mut survey, up) = (Survey::default(), self.control().reached());
-        survey.version = self.table().version;
+        let (mut survey, up) = (Survey::default(), self.control().reachable_nodes());
+        survey.table_version = self.table().version;
         let requests = up.iter().map(|node| (*node, rpc::Request::Recovery(Request::Survey)));
         let responses = self.control().host.call_all(requests.collect()).await;
         for (node, response) in up.iter().zip(responses.each) {
-            let Some((rpc::Response::Recovery(Response::Survey(up_there, replicas)), _)) = response
+            let Some((rpc::Response::Recovery(Response::Survey(up_at_peer, replicas)), _)) =
+                response
             else {
                 return Err(format!("{} has a link but does not answer", self.name(*node)));
             };
-            if let Some(other) = up_there.symmetric_difference(&up).next() {
+            if let Some(other) = up_at_peer.symmetric_difference(&up).next() {
                 return Err(format!(
                     "only one of this node and {} reaches {}: all survivors must reach each other",
                     self.name(*node),
@@ -123,16 +124,17 @@ impl ClusterRecovery<'_> {
         Ok(survey)
     }
 
-    /// Steps 3 and 4. Returns the plans that were carried out. They may differ from the `expected` ones of step 1,
+    /// Steps 3 and 4. Returns the plans that were carried out. They may differ from the `initial_plans` ones of step 1,
     /// because step 2 merges the survivors' control shards, and so may have brought a newer table.
-    async fn recover_shards(&self, expected: &Plans) -> Result<Plans, String> {
+    async fn recover_shards(&self, initial_plans: &Plans) -> Result<Plans, String> {
         // Step 3 surveys the nodes again. By then step 2 has retired the lost nodes, so a shard in eventual mode may
         // count its survivors as a majority, and report that it needs no recovery. But the survivors may have missed a
         // mode switch, and so be behind the epoch that the table records for the shard. Only step 4 repairs that. So
         // recover every shard that step 1 found without a majority, whatever it reports now.
-        let known_lost = expected.iter().filter(|(_, plan)| plan.action == Action::Recover);
-        let known_lost = known_lost.map(|(shard, _)| *shard).collect();
-        let (plans, mode, version) = retry(|| self.update_placement(&known_lost)).await?;
+        let without_majority =
+            initial_plans.iter().filter(|(_, plan)| plan.action == Action::Recover);
+        let without_majority = without_majority.map(|(shard, _)| *shard).collect();
+        let (plans, mode, version) = retry(|| self.update_placement(&without_majority)).await?;
         // The first replica in a shard's plan is its coordinator. A shard that starts empty has none, and needs no step
         // 4.
         let shards_to_recover: Vec<_> = plans
@@ -144,7 +146,7 @@ impl ClusterRecovery<'_> {
         }
         // Step 3 has tried to set the mode that the operator asked for. The table refuses strong mode while a switch to
         // eventual mode is still running, so try again now.
-        if let Some(to) = self.options.to.filter(|to| *to != mode) {
+        if let Some(to) = self.options.target_mode.filter(|to| *to != mode) {
             let switch = |table: &mut Table| {
                 if table.switch_to(to) {
                     Ok(())
@@ -166,19 +168,19 @@ impl ClusterRecovery<'_> {
         }
     }
 
-    /// Step 3: surveys the nodes again, and updates the placement table. The shards in `known_lost` count as having
+    /// Step 3: surveys the nodes again, and updates the placement table. The shards in `without_majority` count as having
     /// lost their majority. Returns the plans, the table's mode and its version.
     async fn update_placement(
         &self,
-        known_lost: &BTreeSet<ShardId>,
+        without_majority: &BTreeSet<ShardId>,
     ) -> Result<(Plans, Mode, u64), String> {
         let survey = self.survey().await?;
         let edit = |table: &mut Table| {
             let plans =
-                survey.plan(table, known_lost).map_err(|undecided| undecided.to_string())?;
+                survey.plan(table, without_majority).map_err(|undecided| undecided.to_string())?;
             self.check_loss(&plans)?;
             survey.apply(&plans, table);
-            table.switch_to(self.options.to.unwrap_or(table.mode));
+            table.switch_to(self.options.target_mode.unwrap_or(table.mode));
             Ok((plans, table.mode))
         };
         let ((plans, mode), version) = self.edit(edit).await?;
@@ -238,16 +240,16 @@ impl ClusterRecovery<'_> {
 
     /// Fails if a plan loses keys and the operator has not passed `--accept-loss`.
     fn check_loss(&self, plans: &Plans) -> Result<(), String> {
-        let lost = plans.iter().filter(|(_, plan)| plan.action.loses_keys());
-        let lost: Vec<_> = lost.map(|(shard, _)| shard.to_string()).collect();
-        if lost.is_empty() || self.options.accepts_loss {
+        let lost_shards = plans.iter().filter(|(_, plan)| plan.action.loses_keys());
+        let lost_shards: Vec<_> = lost_shards.map(|(shard, _)| shard.to_string()).collect();
+        if lost_shards.is_empty() || self.options.accepts_loss {
             return Ok(());
         }
         Err(format!(
             "the keys of shard {} are lost: no complete replica survives. Start a node that has one \
              (`quorumor shards` names them), or pass --accept-loss to continue without these keys and then \
              `quorumor restore` a backup",
-            lost.join(", ")
+            lost_shards.join(", ")
         ))
     }
 
@@ -266,10 +268,10 @@ impl ClusterRecovery<'_> {
     }
 
     fn report(&self, mut control_plan: RecoveryPlan, plans: &Plans) -> RecoveryReport {
-        control_plan.mode = self.options.to.unwrap_or(self.table().mode);
+        control_plan.mode = self.options.target_mode.unwrap_or(self.table().mode);
         let report = |(shard, plan): (&ShardId, &ShardPlan)| {
             let replicas = plan.nodes.iter().map(|node| self.name(*node)).collect();
-            ShardReport { shard: *shard, action: plan.action, replicas, keys: plan.keys }
+            ShardReport { shard: *shard, action: plan.action, replicas, keys: plan.key_count }
         };
         let shards = plans.iter().map(report).collect();
         recover::build_report(
@@ -306,11 +308,11 @@ impl ShardReport {
     }
 }
 
-/// Repeats `attempt` until it succeeds or [`AGREEMENT_TIME`] is over.
+/// Repeats `attempt` until it succeeds or [`STEP_RETRY_TIME`] is over.
 async fn retry<T, F: Future<Output = Result<T, String>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, String> {
-    let deadline = Instant::now() + AGREEMENT_TIME;
+    let deadline = Instant::now() + STEP_RETRY_TIME;
     loop {
         match attempt().await {
             Err(_) if Instant::now() < deadline => {}

@@ -25,7 +25,7 @@ pub(crate) fn own_report(router: &dyn Router) -> NodeReport {
     };
     let replicas = router.replicas().data().iter().map(report).collect();
     // A node that is leaving the roster refuses writes on purpose, so that is not reported as a problem.
-    let unwritable = home.refuses_writes().filter(|_| !home.host.stopping.is_leaving());
+    let unwritable = home.write_refusal().filter(|_| !home.host.stopping.is_leaving());
     NodeReport::new(home.lock().shard(), version, replicas, unwritable)
 }
 

@@ -200,9 +200,9 @@ fn node_share(
     shards: &[ShardStatus],
     node: NodeId,
 ) -> NodeShare {
-    let sum = |field: fn(&ReplicaReport) -> u64| {
-        let sum = reports.0.get(&node)?.replicas.values().map(field).sum::<u64>();
-        Some(usize::try_from(sum).unwrap_or(usize::MAX))
+    let total_of = |field: fn(&ReplicaReport) -> u64| {
+        let total = reports.0.get(&node)?.replicas.values().map(field).sum::<u64>();
+        Some(usize::try_from(total).unwrap_or(usize::MAX))
     };
     let id = node.to_string();
     NodeShare {
@@ -212,8 +212,8 @@ fn node_share(
         leaving: overview.is_draining(node),
         replicas: overview.shards_of(node).len(),
         primaries: shards.iter().filter(|shard| shard.primary.as_ref() == Some(&id)).count(),
-        keys: sum(|it| it.keys as u64),
-        memory_bytes: sum(|it| it.memory_bytes),
+        keys: total_of(|it| it.keys as u64),
+        memory_bytes: total_of(|it| it.memory_bytes),
         node: id,
     }
 }

@@ -64,7 +64,7 @@ fn cluster_mode(overview: &Overview) -> StrongStatus {
         },
         switching: mode.is_none(),
         waiting_for,
-        missing_to_start: overview.missing,
+        missing_to_start: overview.missing_node_count,
         waits: describe_missing_nodes(overview).or(waits_for_members),
         warning: None,
         primary: None,

@@ -22,7 +22,10 @@ pub(crate) async fn serve(router: &dyn Router, request: Request) -> Response {
             let state = |replica: &Arc<Replica>| {
                 (replica.id, ReplicaState::of(replica.lock().shard(), wall))
             };
-            Response::Survey(replicas.home.reached(), replicas.data().iter().map(state).collect())
+            Response::Survey(
+                replicas.home.reachable_nodes(),
+                replicas.data().iter().map(state).collect(),
+            )
         }
         Request::Recover { shard, mode, with: survivors, version } => {
             Response::Recovered(recover_shard(router, shard, mode, &survivors, version).await)

@@ -125,7 +125,7 @@ impl Partitioned {
     async fn await_switch(&self, to: Mode, version: u64) -> Switched {
         let deadline = Instant::now() + SWITCH_TIME;
         // The first table version that was seen with all shards switched.
-        let mut settled_in = None;
+        let mut switched_version = None;
         while Instant::now() < deadline {
             let overview = self.partition.overview();
             let table = overview.table();
@@ -133,9 +133,9 @@ impl Partitioned {
                 return Switched::Underway;
             }
             if table.version >= version && table.settled_mode().is_some() {
-                let settled_in = *settled_in.get_or_insert(table.version);
+                let switched_version = *switched_version.get_or_insert(table.version);
                 let reports = report::collect(&self.partition, &overview).await;
-                if switching::is_complete(&overview, &reports, settled_in) {
+                if switching::is_complete(&overview, &reports, switched_version) {
                     return Switched::Done { epoch: last_epoch(table) };
                 }
             }

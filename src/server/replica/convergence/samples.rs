@@ -18,7 +18,7 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 use crate::server::rpc::member::NOT_ARRIVED;
-use crate::server::rpc::one_way;
+use crate::server::rpc::one_way_delay;
 
 /// Upper bounds in seconds, from loopback to [`TIMEOUT`].
 const BUCKETS: [f64; 18] = [
@@ -30,7 +30,7 @@ const BUCKETS: [f64; 18] = [
 const NOT_ARRIVED_SECONDS: f64 = 61.0;
 
 /// How long a result counts as recent.
-const RECENT: Duration = Duration::from_secs(60);
+const RECENT_PERIOD: Duration = Duration::from_secs(60);
 
 /// The maximum number of recent results: a minute at the highest sampling rate.
 const RECENT_MAX: usize = 600;
@@ -65,9 +65,9 @@ pub(crate) struct Results {
 pub(super) enum Pending {
     /// The write waits for the log, which will answer under this token.
     Proposed(Token),
-    /// In a partitioned cluster, the node `router` has sent the write here, as the request at index `call` of the batch
+    /// In a partitioned cluster, the node `sender` has sent the write here, as the request at index `call_index` of the batch
     /// with the id `batch`.
-    Routed { router: NodeId, batch: u64, call: u32 },
+    Routed { sender: NodeId, batch: u64, call_index: u32 },
 }
 
 /// A peer's response to an arrival request.
@@ -75,7 +75,7 @@ pub(super) struct ArrivalReport {
     /// How long the peer had the request before it responded.
     pub(super) waited: Duration,
     /// How long before the response the write arrived.
-    pub(super) ago: Duration,
+    pub(super) arrived_ago: Duration,
     /// The round trip of the link.
     pub(super) round_trip: Option<Duration>,
 }
@@ -91,13 +91,13 @@ pub(super) struct Samples {
 
 struct Sample {
     dot: Dot,
-    issued: Time,
+    issued_at: Time,
     /// The members that have not confirmed the write, each with the time at which it was sent an arrival request. The
     /// time is `None` if no request has gone out over the member's current link.
     unconfirmed: BTreeMap<NodeId, Option<Time>>,
     /// The unconfirmed members that were linked when the sample opened. It is emptied when one of them loses its link,
     /// so that the sample counts only once in `peer_lost`, and not in [`ConvergenceMetrics::linked`].
-    linked: BTreeSet<NodeId>,
+    unconfirmed_linked: BTreeSet<NodeId>,
     /// The time from the write's issue to the latest of its arrivals so far.
     slowest_arrival: Duration,
 }
@@ -112,7 +112,7 @@ impl Default for Results {
 
 impl Results {
     pub(crate) fn recent(&self, now: Time) -> Vec<Duration> {
-        let recent = self.recent.iter().filter(|(at, _)| now.since(*at) <= RECENT);
+        let recent = self.recent.iter().filter(|(at, _)| now.since(*at) <= RECENT_PERIOD);
         recent.map(|(_, result)| *result).collect()
     }
 
@@ -120,9 +120,9 @@ impl Results {
         self.metrics.clone()
     }
 
-    fn add(&mut self, issued: Time, now: Time, result: Duration) {
+    fn add(&mut self, issued_at: Time, now: Time, result: Duration) {
         self.metrics.all.observe(result.as_secs_f64().min(NOT_ARRIVED_SECONDS));
-        if issued < self.switched_at {
+        if issued_at < self.switched_at {
             return;
         }
         if self.recent.len() == RECENT_MAX {
@@ -137,8 +137,8 @@ impl Samples {
         Self { pending: BTreeMap::new(), open: BTreeMap::new(), results }
     }
 
-    pub(super) fn add_pending(&mut self, write: Pending, issued: Time) {
-        self.pending.insert(write, issued);
+    pub(super) fn add_pending(&mut self, write: Pending, issued_at: Time) {
+        self.pending.insert(write, issued_at);
     }
 
     /// Removes a pending write, and returns its time of issue if it was sampled.
@@ -146,11 +146,11 @@ impl Samples {
         self.pending.remove(&write)
     }
 
-    /// Forgets the pending writes in the batches of `router` that this replica will not answer.
-    pub(super) fn drop_routed(&mut self, router: NodeId, is_dropped: impl Fn(u64) -> bool) {
+    /// Forgets the pending writes in the batches of `sender` that this replica will not answer.
+    pub(super) fn drop_routed(&mut self, sender: NodeId, is_dropped: impl Fn(u64) -> bool) {
         self.pending.retain(|write, _| {
-            !matches!(*write, Pending::Routed { router: from, batch, .. }
-                if from == router && is_dropped(batch))
+            !matches!(*write, Pending::Routed { sender: from, batch, .. }
+                if from == sender && is_dropped(batch))
         });
     }
 
@@ -182,7 +182,7 @@ impl Samples {
     pub(super) fn start(
         &mut self,
         dot: Dot,
-        issued: Time,
+        issued_at: Time,
         now: Time,
         members: &BTreeSet<NodeId>,
         linked: BTreeSet<NodeId>,
@@ -192,7 +192,13 @@ impl Samples {
         let id = fastrand::u64(..);
         self.open.insert(
             id,
-            Sample { dot, issued, unconfirmed, linked, slowest_arrival: Duration::ZERO },
+            Sample {
+                dot,
+                issued_at,
+                unconfirmed,
+                unconfirmed_linked: linked,
+                slowest_arrival: Duration::ZERO,
+            },
         );
         id
     }
@@ -203,17 +209,19 @@ impl Samples {
         let Some(sent_at) = sample.unconfirmed.remove(&peer) else { return };
         // Estimate when the write arrived, without comparing the two nodes' clocks. The time since the request, less
         // the peer's wait, is what the request and the response spent travelling. That gives the response's one-way
-        // delay. The write arrived `ago` before the response left.
-        let travelled = now.since(sent_at.unwrap_or(sample.issued)).saturating_sub(report.waited);
-        let since_arrival = one_way(travelled, report.round_trip).saturating_add(report.ago);
+        // delay. The write arrived `arrived_ago` before the response left.
+        let travelled =
+            now.since(sent_at.unwrap_or(sample.issued_at)).saturating_sub(report.waited);
+        let since_arrival =
+            one_way_delay(travelled, report.round_trip).saturating_add(report.arrived_ago);
         sample.slowest_arrival =
-            sample.slowest_arrival.max(now.since(sample.issued).saturating_sub(since_arrival));
+            sample.slowest_arrival.max(now.since(sample.issued_at).saturating_sub(since_arrival));
         let mut results = self.results.lock();
-        if sample.linked.remove(&peer) && sample.linked.is_empty() {
+        if sample.unconfirmed_linked.remove(&peer) && sample.unconfirmed_linked.is_empty() {
             results.metrics.linked.observe(sample.slowest_arrival.as_secs_f64());
         }
         if sample.unconfirmed.is_empty() {
-            results.add(sample.issued, now, sample.slowest_arrival);
+            results.add(sample.issued_at, now, sample.slowest_arrival);
             self.open.remove(&id);
         }
     }
@@ -224,8 +232,8 @@ impl Samples {
         self.drop_routed(peer, |_| true);
         for sample in self.open.values_mut() {
             sample.unconfirmed.entry(peer).and_modify(|sent_at| *sent_at = None);
-            if sample.linked.contains(&peer) {
-                sample.linked.clear();
+            if sample.unconfirmed_linked.contains(&peer) {
+                sample.unconfirmed_linked.clear();
                 self.results.lock().metrics.peer_lost += 1;
             }
         }
@@ -248,8 +256,8 @@ impl Samples {
             }
             if sample.unconfirmed.is_empty() {
                 let mut results = self.results.lock();
-                results.metrics.peer_lost += u64::from(!sample.linked.is_empty());
-                results.add(sample.issued, now, sample.slowest_arrival);
+                results.metrics.peer_lost += u64::from(!sample.unconfirmed_linked.is_empty());
+                results.add(sample.issued_at, now, sample.slowest_arrival);
             }
             !sample.unconfirmed.is_empty()
         });
@@ -258,24 +266,27 @@ impl Samples {
     /// Counts the open samples that wait for a member without a link, and the open samples and pending writes that are
     /// older than `overdue_after`. Writes from before the last mode switch are left out.
     pub(super) fn count_overdue(&self, now: Time, overdue_after: Duration) -> usize {
-        let is_old = |issued: &Time| now.since(*issued) > overdue_after;
+        let is_old = |issued_at: &Time| now.since(*issued_at) > overdue_after;
         let is_overdue =
-            |it: &&Sample| is_old(&it.issued) || it.unconfirmed.values().any(Option::is_none);
+            |it: &&Sample| is_old(&it.issued_at) || it.unconfirmed.values().any(Option::is_none);
         let switched_at = self.results.lock().switched_at;
-        let open = self.open.values().filter(is_overdue).map(|it| it.issued);
+        let open = self.open.values().filter(is_overdue).map(|it| it.issued_at);
         let overdue = open.chain(self.pending.values().copied().filter(is_old));
-        overdue.filter(|issued| *issued >= switched_at).count()
+        overdue.filter(|issued_at| *issued_at >= switched_at).count()
     }
 
     /// Ends the samples and pending writes that are older than `TIMEOUT`, with the result `NOT_ARRIVED`.
     pub(super) fn expire(&mut self, now: Time) {
-        let open = self.open.extract_if(.., |_, sample| now.since(sample.issued) > TIMEOUT);
+        let open = self.open.extract_if(.., |_, sample| now.since(sample.issued_at) > TIMEOUT);
         let pending = self.pending.extract_if(.., |_, issued| now.since(*issued) > TIMEOUT);
-        let open = open.map(|(_, sample)| (sample.issued, !sample.linked.is_empty()));
-        for (issued, awaits_linked_peer) in open.chain(pending.map(|(_, issued)| (issued, true))) {
+        let open =
+            open.map(|(_, sample)| (sample.issued_at, !sample.unconfirmed_linked.is_empty()));
+        for (issued_at, awaits_linked_peer) in
+            open.chain(pending.map(|(_, issued_at)| (issued_at, true)))
+        {
             let mut results = self.results.lock();
             results.metrics.timed_out += u64::from(awaits_linked_peer);
-            results.add(issued, now, NOT_ARRIVED);
+            results.add(issued_at, now, NOT_ARRIVED);
         }
     }
 }
@@ -299,7 +310,7 @@ mod tests {
 
     /// Builds a response from times in milliseconds.
     fn report(waited: u64, ago: u64, round_trip: u64) -> ArrivalReport {
-        ArrivalReport { waited: ms(waited), ago: ms(ago), round_trip: Some(ms(round_trip)) }
+        ArrivalReport { waited: ms(waited), arrived_ago: ms(ago), round_trip: Some(ms(round_trip)) }
     }
 
     /// Opens a sample of a write that was issued at 0 ms, and asks the `linked` members at 10 ms.
@@ -329,7 +340,7 @@ mod tests {
         // 50 ms each way: the write arrived at 60 ms.
         samples.confirm(id, FAR, &report(0, 0, 100), at(110));
         assert_eq!(samples.results.lock().recent(at(110)), [ms(85)]);
-        assert!(samples.results.lock().recent(at(111) + RECENT).is_empty());
+        assert!(samples.results.lock().recent(at(111) + RECENT_PERIOD).is_empty());
     }
 
     #[test]
@@ -396,7 +407,7 @@ mod tests {
         start(&mut samples, &[NEAR, FAR], &[NEAR, FAR]);
         let late = start(&mut samples, &[FAR], &[FAR]);
         samples.add_pending(Pending::Proposed(Token(1)), at(0));
-        samples.add_pending(Pending::Routed { router: NEAR, batch: 1, call: 0 }, at(0));
+        samples.add_pending(Pending::Routed { sender: NEAR, batch: 1, call_index: 0 }, at(0));
         samples.peer_lost(NEAR);
         samples.expire(at(0) + TIMEOUT);
         assert_eq!(lost_and_timed_out(&samples), (1, 0));

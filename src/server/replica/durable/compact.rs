@@ -51,8 +51,8 @@ impl Durable {
     /// Closes the journal and unlocks the directory, once no snapshot writes to it. Blocks.
     pub(in crate::server) fn close(&self) {
         self.journal.close();
-        // Wait for a running snapshot to end. `snapshotting` then stays set, so no further one begins.
-        while self.snapshotting.swap(true, Ordering::AcqRel) {
+        // Wait for a running snapshot to end. `is_snapshotting` then stays set, so no further one begins.
+        while self.is_snapshotting.swap(true, Ordering::AcqRel) {
             std::thread::sleep(Duration::from_millis(1));
         }
         self.journal.directory().unlock();
@@ -74,7 +74,7 @@ impl Durable {
 
     /// Whether a snapshot is due because the disk is filling up.
     ///
-    /// When space runs short (`is_short`), the node refuses writes that add data, but still accepts deletes. Once the
+    /// When space runs short (`is_short_of_space`), the node refuses writes that add data, but still accepts deletes. Once the
     /// journal has grown by another `space.margin` bytes, it stops altogether (`storage::reserve`). A snapshot can
     /// prevent or end both, by freeing the `garbage`: the part of the files that the present state no longer needs.
     fn needs_snapshot_for_space(&self, space: Space, segment_began: bool) -> bool {
@@ -83,10 +83,10 @@ impl Durable {
             || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
         // Before writes are refused, a snapshot is worth writing only if it frees at least a quarter of its own size.
         let prevents_refusal =
-            || segment_began && garbage >= self.sizes.live() / 4 && is_nearly_full();
+            || segment_began && garbage >= self.sizes.live_bytes() / 4 && is_nearly_full();
         // While new data is refused, the records of deletes add to the garbage and use up the margin. Start the
         // snapshot at half a margin of garbage, so that deletes can use the other half while it is written.
-        garbage >= space.margin / 2 && (self.is_short() || prevents_refusal())
+        garbage >= space.margin / 2 && (self.is_short_of_space() || prevents_refusal())
     }
 }
 
@@ -113,14 +113,15 @@ pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
             return;
         };
         let Some(durable) = &replica.durable else { return };
-        let (live_bytes, space) = (durable.sizes.live(), durable.journal.measure_space());
+        let (live_bytes, space) = (durable.sizes.live_bytes(), durable.journal.measure_space());
         let position = durable.journal.appended();
-        let records = position.0 - std::mem::replace(&mut last_position, position).0;
+        let new_record_count = position.0 - std::mem::replace(&mut last_position, position).0;
         // If a new segment caused the previous check, the tick may follow it at once. Few records in so short a time do
         // not mean that the node is idle.
         let segment_began_one_check_ago =
             std::mem::replace(&mut segment_began_last_check, segment_began);
-        let is_idle = !segment_began && !segment_began_one_check_ago && records <= IDLE_RECORDS_MAX;
+        let is_idle =
+            !segment_began && !segment_began_one_check_ago && new_record_count <= IDLE_RECORDS_MAX;
         let disk_bytes = durable.journal.disk_bytes();
         // Tell the journal again how much disk space to leave for the next snapshot. Replicas also do that when their
         // sizes change, but if two do so concurrently, the older sum may win.
@@ -133,28 +134,29 @@ pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
                 || space.is_some_and(|it| durable.needs_snapshot_for_space(it, segment_began)));
         drop(replica);
         if is_due {
-            snapshot(&weak).await;
+            try_snapshot(&weak).await;
         }
     }
 }
 
 /// Writes a snapshot unless one is in progress, and logs the result.
-pub(super) async fn snapshot(weak: &Weak<Replica>) {
+pub(super) async fn try_snapshot(weak: &Weak<Replica>) {
     let weak = weak.clone();
-    let written = task::spawn_blocking(move || {
+    let snapshot_task = task::spawn_blocking(move || {
         let Some(replica) = weak.upgrade() else { return };
         let Some(durable) = &replica.durable else { return };
-        if durable.snapshotting.swap(true, Ordering::AcqRel) {
+        if durable.is_snapshotting.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (live_bytes, appended_bytes) = (durable.sizes.live(), durable.journal.appended_bytes());
+        let (live_bytes, appended_bytes) =
+            (durable.sizes.live_bytes(), durable.journal.appended_bytes());
         let written = durable.write_snapshot();
         durable.journal.measure_space();
         match written {
             Ok(Some(bytes)) => {
                 durable
                     .sizes
-                    .record_compaction(live_bytes.max(durable.sizes.live()), appended_bytes);
+                    .record_compaction(live_bytes.max(durable.sizes.live_bytes()), appended_bytes);
                 log::info!("wrote a snapshot of {bytes} bytes");
                 // If the node has replaced a lost identity but has not saved the new one yet, do that now.
                 durable.unsaved_identity.save();
@@ -163,9 +165,9 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
             Ok(None) => log::debug!("no snapshot while this node is resyncing or closing"),
             Err(error) => durable.record_snapshot_error(error.to_string()),
         }
-        durable.snapshotting.store(false, Ordering::Release);
+        durable.is_snapshotting.store(false, Ordering::Release);
     });
-    written.await;
+    snapshot_task.await;
 }
 
 impl Durable {
@@ -191,7 +193,7 @@ impl Durable {
                 self.record_snapshot_error(format!(
                     "{} is resyncing, and the journal grows until that ends; if its other replicas are down, \
                      start or retire them",
-                    if replica.is_placed { format!("shard {}", replica.id) } else { "the control shard".to_owned() }
+                    if replica.is_data_shard { format!("shard {}", replica.id) } else { "the control shard".to_owned() }
                 ));
             }
             return Ok(None);
@@ -218,9 +220,9 @@ impl Replica {
     fn export(&self, writer: &mut SnapshotWriter) -> Result<bool, StorageError> {
         let (mut append, mut scratch) = (Append::default(), Vec::new());
         // `piece` is a sequence of encoded records, which is stored as one frame. All replicas write to the same file,
-        // so the frames of a data shard (`is_placed`) are tagged with its id.
+        // so the frames of a data shard (`is_data_shard`) are tagged with its id.
         let mut write = |piece: &[u8]| {
-            if self.is_placed {
+            if self.is_data_shard {
                 writer.write(tag::records(self.id, piece, &mut scratch))
             } else {
                 writer.write(piece)
@@ -240,20 +242,20 @@ impl Replica {
         drop(log);
         append.pieces().try_for_each(&mut write)?;
         let mut next_orphan = Some(Dot { origin: Origin(0), seq: 0 });
-        while let Some(from) = next_orphan {
+        while let Some(start_dot) = next_orphan {
             append.reuse();
-            next_orphan = self.lock().shard().export_orphans(from, SLICE_BYTES, &mut append);
+            next_orphan = self.lock().shard().export_orphans(start_dot, SLICE_BYTES, &mut append);
             append.pieces().try_for_each(&mut write)?;
         }
         let mut cursor = Some(Cursor::default());
-        while let Some(from) = cursor {
+        while let Some(start_cursor) = cursor {
             append.reuse();
             let guard = self.lock();
             let has_resynced = guard.shard().counters().rebuilds != resyncs_before;
             if !guard.shard().state().may(Duty::Export) || has_resynced || self.host.is_closed() {
                 return Ok(false);
             }
-            cursor = guard.shard().export_cells(&from, SLICE_BYTES, &mut append);
+            cursor = guard.shard().export_cells(&start_cursor, SLICE_BYTES, &mut append);
             drop(guard);
             append.pieces().try_for_each(&mut write)?;
         }

@@ -55,7 +55,7 @@ impl ResolvedLayout {
     }
 
     /// Returns the error for records of a shard that this layout does not have.
-    pub(super) fn mismatch(self) -> StartError {
+    pub(super) fn mismatch_error(self) -> StartError {
         match self.layout {
             Some(layout) => layout_error(
                 "flags",
@@ -73,10 +73,10 @@ impl ResolvedLayout {
         self,
         directory: &Directory,
         home: &Shard,
-        others: impl ExactSizeIterator<Item = &'a Shard>,
+        data_shards: impl ExactSizeIterator<Item = &'a Shard>,
     ) -> Result<(), StartError> {
         let table = StoredTable::read(home).unwrap_or_default().table;
-        let is_partitioned = others.len() > 0 || !table.nodes.is_empty();
+        let is_partitioned = data_shards.len() > 0 || !table.nodes.is_empty();
         let layout = match self.layout {
             None if table.nodes.contains_key(&home.config().node) => return Err(lost_file_error()),
             Some(layout) if self.is_assumed => layout,
@@ -86,14 +86,14 @@ impl ResolvedLayout {
             return Err(unpartitioned_error(layout));
         }
         let mut fits = table.shards.is_empty() || table.shards.len() == layout.shards();
-        for shard in others {
+        for shard in data_shards {
             // At time 0 no key counts as expired.
             shard.store().scan(0, SAMPLE_KEYS, WallTime(0), |key, _| {
                 fits &= layout.shard_of(key) == shard.config().shard;
             });
         }
         if !fits {
-            return Err(self.mismatch());
+            return Err(self.mismatch_error());
         }
         log::warn!("{LAYOUT_BLOB}.blob was missing or damaged, and is written again with {layout}");
         self.save_if_assumed(directory)
@@ -112,7 +112,7 @@ fn resolve(
     wanted: Option<Layout>,
     salvage: bool,
 ) -> Result<ResolvedLayout, StartError> {
-    let found = match storage::read_blob(path, LAYOUT_BLOB) {
+    let stored = match storage::read_blob(path, LAYOUT_BLOB) {
         Err(StorageError::Damaged { .. }) if salvage && wanted.is_some() => None,
         Err(StorageError::Damaged { .. }) => return Err(lost_file_error()),
         found => match found? {
@@ -120,10 +120,10 @@ fn resolve(
             None => None,
         },
     };
-    match (found, wanted) {
-        (Some(found), Some(wanted)) if found != wanted => Err(layout_error(
+    match (stored, wanted) {
+        (Some(stored), Some(wanted)) if stored != wanted => Err(layout_error(
             "data directory created with",
-            found,
+            stored,
             "the node was given other numbers. Start it with these, or give a new cluster a directory of its own \
              with --data DIR; `quorumor backup` and `quorumor restore` copy the old data into it",
         )),
@@ -131,7 +131,7 @@ fn resolve(
         (None, Some(wanted)) if !salvage && storage::has_journal(path)? => {
             Err(unpartitioned_error(wanted))
         }
-        _ => Ok(ResolvedLayout { layout: found.or(wanted), is_assumed: found.is_none() }),
+        _ => Ok(ResolvedLayout { layout: stored.or(wanted), is_assumed: stored.is_none() }),
     }
 }
 

@@ -11,7 +11,7 @@ use super::layout::ResolvedLayout;
 use super::replay::Replay;
 use super::space::{Sizes, live_bytes};
 use super::tag;
-use super::{AttachedReplicas, Durable, Recovered, live_replicas};
+use super::{AttachedReplicas, Durable, RecoveryStats, live_replicas};
 use crate::lock::Mutex;
 use crate::net::NodeIdentity;
 use crate::protocol::cluster::layout::{CONTROL, Layout};
@@ -23,7 +23,7 @@ use crate::protocol::roster::State as MemberState;
 use crate::protocol::shard::Shard;
 use crate::server::config::StorageConfig;
 use crate::server::config::error::StartError;
-use crate::server::host::identity::{Identified, UnsavedIdentity, identify};
+use crate::server::host::identity::{LoadedIdentity, UnsavedIdentity, load_identity};
 use crate::storage::{
     Directory, Journal, JournalOptions, Position, Progress, RecoveredFrame, Skipped, State, Sync,
 };
@@ -39,20 +39,20 @@ pub(crate) struct RecoveredNode {
     pub(crate) layout: Option<Layout>,
     pub(crate) home: Shard,
     /// The data shards of a partitioned node.
-    pub(crate) others: Vec<Shard>,
+    pub(crate) data_shards: Vec<Shard>,
 }
 
 /// Opens a data directory and recovers its shards. Blocks.
 ///
 /// `identity` and `layout` are used if the directory is new, or if `--salvage` replaces a lost file. A `layout` that
-/// contradicts the stored one is an error. `config` builds the configuration of a shard. `random` seeds the origins
+/// contradicts the stored one is an error. `shard_config` builds the configuration of a shard. `origin_seed` seeds the origins
 /// under which the recovered shards continue.
 pub(crate) fn recover_node(
     storage: &StorageConfig,
     identity: &NodeIdentity,
     layout: Option<Layout>,
-    config: impl Fn(NodeId, Option<(Layout, ShardId)>) -> Result<Config, StartError>,
-    random: u32,
+    shard_config: impl Fn(NodeId, Option<(Layout, ShardId)>) -> Result<Config, StartError>,
+    origin_seed: u32,
 ) -> Result<RecoveredNode, StartError> {
     let started = Instant::now();
     let (directory, salvage_losses) = if storage.salvage {
@@ -63,9 +63,10 @@ pub(crate) fn recover_node(
     let had_journal = directory.has_journal()?;
     let resolved = ResolvedLayout::for_directory(&directory, layout, storage.salvage)?;
     let layout = resolved.layout;
-    let Identified { identity, is_substitute } = identify(&directory, identity, storage.salvage)?;
-    let config = |shard| config(identity.node_id(), layout.map(|layout| (layout, shard)));
-    let home_config = config(CONTROL)?;
+    let LoadedIdentity { identity, is_substitute } =
+        load_identity(&directory, identity, storage.salvage)?;
+    let config_of = |shard| shard_config(identity.node_id(), layout.map(|layout| (layout, shard)));
+    let home_config = config_of(CONTROL)?;
     let hash_seed = home_config.hash_seed;
     let mut replay = Replay::start(layout, hash_seed);
     let mut visit = |frame: RecoveredFrame<'_>| replay.read(frame.bytes);
@@ -76,7 +77,7 @@ pub(crate) fn recover_node(
     let (has_unknown_shard, mut recoveries) = (replay.has_unknown_shard, replay.finish());
     if has_unknown_shard {
         // Refuse to start. A salvage would skip these records as damage, and its snapshot would then drop them.
-        return Err(resolved.mismatch());
+        return Err(resolved.mismatch_error());
     }
     let (journal, report) = opened?;
     let cells = recoveries.all().map(|recovery| recovery.cells()).sum();
@@ -91,19 +92,21 @@ pub(crate) fn recover_node(
     if !report.skipped.is_empty() || is_substitute {
         recoveries.all().for_each(Recovery::doubt);
     }
-    let (home, home_records) = recoveries.home.into_shard(home_config, random);
-    let mut others = Vec::new();
-    for (id, recovery) in recoveries.others {
-        others.push(recovery.into_shard(
-            Config { hash_seed, ..config(id)? },
-            random.wrapping_add(u32::from(id.0) + 1),
+    let (home, home_records) = recoveries.home.into_shard(home_config, origin_seed);
+    let mut data_shards = Vec::new();
+    for (id, recovery) in recoveries.data_shards {
+        data_shards.push(recovery.into_shard(
+            Config { hash_seed, ..config_of(id)? },
+            origin_seed.wrapping_add(u32::from(id.0) + 1),
         ));
     }
-    resolved.confirm(&directory, &home, others.iter().map(|(other, _)| other))?;
+    resolved.confirm(&directory, &home, data_shards.iter().map(|(data_shard, _)| data_shard))?;
     // Reserve space before anything is written: a crash may have left the disk full.
-    directory.reserve(others.iter().map(|(other, _)| other).chain([&home]).map(live_bytes).sum());
+    directory.reserve(
+        data_shards.iter().map(|(data_shard, _)| data_shard).chain([&home]).map(live_bytes).sum(),
+    );
     warn_if_left(&home, identity.node_id(), storage);
-    persist_start(&journal, &home_records, &others)?;
+    persist_start(&journal, &home_records, &data_shards)?;
     let took = started.elapsed();
     journal.measure_space();
     let durable = Durable {
@@ -112,16 +115,16 @@ pub(crate) fn recover_node(
         durability: storage.durability,
         sync_interval: storage.sync_interval,
         waiting: Mutex::default(),
-        synced: Event::new(),
+        sync_completed: Event::new(),
         replicas,
-        recovered: Recovered { cells, took },
-        snapshotting: AtomicBool::new(false),
+        recovery_stats: RecoveryStats { cells, took },
+        is_snapshotting: AtomicBool::new(false),
         snapshot_error: Mutex::new(None),
         unsaved_identity: UnsavedIdentity::new(&directory, &identity, is_substitute),
         callbacks: Mutex::default(),
     };
-    let others = others.into_iter().map(|(other, _)| other).collect();
-    Ok(RecoveredNode { durable, directory, identity, layout, home, others })
+    let data_shards = data_shards.into_iter().map(|(data_shard, _)| data_shard).collect();
+    Ok(RecoveredNode { durable, directory, identity, layout, home, data_shards })
 }
 
 /// Returns a callback that logs the progress of a recovery, at most once per [`PROGRESS_INTERVAL`].
@@ -190,16 +193,16 @@ fn warn_if_left(home: &Shard, this_node: NodeId, storage: &StorageConfig) {
 /// Appends the records with which the recovered shards start. Blocks until they are durable, if the journal is writable.
 fn persist_start(
     journal: &Journal,
-    home: &Append,
-    others: &[(Shard, Append)],
+    home_records: &Append,
+    data_shards: &[(Shard, Append)],
 ) -> Result<(), StartError> {
     let mut position = Position::default();
-    for piece in home.pieces() {
+    for piece in home_records.pieces() {
         position = journal.append(piece);
     }
-    for (other, append) in others {
+    for (shard, append) in data_shards {
         for piece in append.pieces() {
-            position = journal.append(tag::records(other.config().shard, piece, &mut Vec::new()));
+            position = journal.append(tag::records(shard.config().shard, piece, &mut Vec::new()));
         }
     }
     journal.sync_now();

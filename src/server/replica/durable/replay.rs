@@ -1,5 +1,5 @@
 //! Replays a journal on two threads. The caller's thread reads and checks the frames, and decodes each frame's records
-//! into a `Piece`. A second thread merges those into each shard's recovery state.
+//! into a `JournalPiece`. A second thread merges those into each shard's recovery state.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, SyncSender};
@@ -8,24 +8,24 @@ use std::thread::{self, JoinHandle};
 use super::tag::{self, Tagged};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::ShardId;
-use crate::protocol::shard::recovery::{Decoder, Piece, Recovery};
+use crate::protocol::shard::recovery::{Decoder, JournalPiece, Recovery};
 use crate::storage::Rejected;
 
 /// The size at which a batch of frames is handed to the merging thread. Up to `BATCHES_MAX` batches may wait.
 const BATCH_BYTES: usize = 256 << 10;
 const BATCHES_MAX: usize = 2;
 
-/// The recovery state of each shard in a journal. `home` is the only shard or the control shard, and `others` are the
+/// The recovery state of each shard in a journal. `home` is the only shard or the control shard, and `data_shards` are the
 /// data shards of a partitioned node.
 pub(super) struct Recoveries {
     pub(super) home: Recovery,
-    pub(super) others: BTreeMap<ShardId, Recovery>,
+    pub(super) data_shards: BTreeMap<ShardId, Recovery>,
 }
 
 /// What the merging thread does for one frame.
 enum MergeStep {
-    Home(Piece),
-    DataShard(ShardId, Piece),
+    Home(JournalPiece),
+    DataShard(ShardId, JournalPiece),
     Delete(ShardId),
 }
 
@@ -39,33 +39,33 @@ pub(super) struct Replay {
     /// The bytes of the frames in `batch`.
     batch_bytes: usize,
     batches: SyncSender<Vec<MergeStep>>,
-    merging: JoinHandle<Recoveries>,
+    merge_thread: JoinHandle<Recoveries>,
     /// Whether there were records of a shard that the layout does not have.
     pub(super) has_unknown_shard: bool,
 }
 
 impl Recoveries {
     pub(super) fn all(&mut self) -> impl Iterator<Item = &mut Recovery> {
-        self.others.values_mut().chain([&mut self.home])
+        self.data_shards.values_mut().chain([&mut self.home])
     }
 }
 
 impl Replay {
     pub(super) fn start(layout: Option<Layout>, hash_seed: u64) -> Self {
         let (batches, steps) = mpsc::sync_channel::<Vec<MergeStep>>(BATCHES_MAX);
-        let merging = thread::spawn(move || {
-            let (mut home, mut others) = (Recovery::new(hash_seed), BTreeMap::new());
+        let merge_thread = thread::spawn(move || {
+            let (mut home, mut data_shards) = (Recovery::new(hash_seed), BTreeMap::new());
             for step in steps.into_iter().flatten() {
                 match step {
-                    MergeStep::Home(piece) => home.apply_piece(piece),
-                    MergeStep::DataShard(shard, piece) => others
+                    MergeStep::Home(piece) => home.apply_journal_piece(piece),
+                    MergeStep::DataShard(shard, piece) => data_shards
                         .entry(shard)
                         .or_insert_with(|| Recovery::new(hash_seed))
-                        .apply_piece(piece),
-                    MergeStep::Delete(shard) => drop(others.remove(&shard)),
+                        .apply_journal_piece(piece),
+                    MergeStep::Delete(shard) => drop(data_shards.remove(&shard)),
                 }
             }
-            Recoveries { home, others }
+            Recoveries { home, data_shards }
         });
         Self {
             layout,
@@ -73,7 +73,7 @@ impl Replay {
             batch: Vec::new(),
             batch_bytes: 0,
             batches,
-            merging,
+            merge_thread,
             has_unknown_shard: false,
         }
     }
@@ -122,6 +122,6 @@ impl Replay {
     pub(super) fn finish(mut self) -> Recoveries {
         self.hand_over();
         drop(self.batches);
-        self.merging.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        self.merge_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }

@@ -40,12 +40,12 @@ pub(crate) struct Unsynced {
 #[derive(Debug, Default)]
 struct AppendState {
     /// The journal position of the last append.
-    last: Position,
+    last_position: Position,
     /// The sync tokens to return to the shard, each once its position is durable.
     sync_tokens: VecDeque<(Position, u64)>,
     lag: Lag,
     /// The buffer in which a data shard's frames are built.
-    frame: Vec<u8>,
+    frame_buffer: Vec<u8>,
 }
 
 impl Replica {
@@ -60,63 +60,66 @@ impl Replica {
             let always_waits = durable.durability == Durability::Always && append.awaited;
             let sync_now = always_waits || append.urgent;
             if !append.records.is_empty() {
-                appends.last = self.write_frames(durable, append, &mut appends.frame, sync_now);
+                appends.last_position =
+                    self.write_frames(durable, append, &mut appends.frame_buffer, sync_now);
             } else if sync_now {
                 journal.sync_now();
             }
-            let last = appends.last;
+            let last_position = appends.last_position;
             if let Some(token) = append.tell {
-                appends.sync_tokens.push_back((last, token));
-                if let Some(replica) = self.this.upgrade().filter(|_| last <= journal.durable()) {
+                appends.sync_tokens.push_back((last_position, token));
+                if let Some(replica) =
+                    self.this.upgrade().filter(|_| last_position <= journal.durable())
+                {
                     // The position is durable already, so no sync will return the token. Return it from a task, as the
                     // shard is locked here.
-                    task::spawn(async move { replica.on_synced(last) });
+                    task::spawn(async move { replica.on_synced(last_position) });
                 }
             }
             // With `Interval`, replies normally do not wait for a sync. They do once the disk has fallen too far
             // behind.
             let is_lagging = durable.durability == Durability::Interval
                 && append.awaited
-                && appends.lag.must_wait(journal.durable(), last, Instant::now());
+                && appends.lag.must_wait(journal.durable(), last_position, Instant::now());
             if is_lagging {
                 journal.sync_now();
             }
-            wait_for = (always_waits || is_lagging).then_some(last);
+            wait_for = (always_waits || is_lagging).then_some(last_position);
         }
         append.reuse();
         wait_for
     }
 
     /// Appends the records to the journal, and returns the position of the last frame. A data shard of a partitioned
-    /// node (`is_placed`) tags each frame with its shard id, and builds it in the buffer `frame`.
+    /// node (`is_data_shard`) tags each frame with its shard id, and builds it in the buffer `frame_buffer`.
     fn write_frames(
         &self,
         durable: &Durable,
         append: &mut Append,
-        frame: &mut Vec<u8>,
+        frame_buffer: &mut Vec<u8>,
         sync_now: bool,
     ) -> Position {
         let journal = &durable.journal;
-        if !self.is_placed {
+        if !self.is_data_shard {
             return match append.take_large(LARGE_RECORDS_BYTES) {
                 Some(records) => journal.append_owned(records, sync_now),
                 None => journal.append_all(append.pieces(), sync_now),
             };
         }
-        let mut last = Position::default();
+        let mut last_position = Position::default();
         for piece in append.pieces() {
-            tag::records(self.id, piece, frame);
-            last = if frame.len() > LARGE_RECORDS_BYTES {
-                journal.append_owned(std::mem::take(frame), sync_now)
+            tag::records(self.id, piece, frame_buffer);
+            last_position = if frame_buffer.len() > LARGE_RECORDS_BYTES {
+                journal.append_owned(std::mem::take(frame_buffer), sync_now)
             } else {
-                journal.append_all(std::iter::once(&frame[..]), sync_now)
+                journal.append_all(std::iter::once(&frame_buffer[..]), sync_now)
             };
         }
-        last
+        last_position
     }
 
     /// Delivers the shard's replies and outcomes: now, or when the journal is durable up to `wait_for`.
-    pub(crate) fn answer(
+    pub(crate) fn deliver_replies(
         &self,
         wait_for: Option<Position>,
         replies: &mut Vec<(Token, Reply)>,
@@ -127,7 +130,7 @@ impl Replica {
             replies.drain(..).for_each(|(token, reply)| self.replies.send(token, reply));
             return outcomes
                 .drain(..)
-                .for_each(|(token, outcome)| self.host.pending.answer(token, outcome));
+                .for_each(|(token, outcome)| self.host.pending.deliver(token, outcome));
         };
         let (mut replies, mut outcomes) = (std::mem::take(replies), std::mem::take(outcomes));
         self.once_durable(position, move |replica, is_durable| {
@@ -139,24 +142,24 @@ impl Replica {
                     .iter_mut()
                     .for_each(|(_, outcome)| *outcome = Outcome::failed(Refusal::Unknown));
             }
-            replica.answer(None, &mut replies, &mut outcomes);
+            replica.deliver_replies(None, &mut replies, &mut outcomes);
         });
     }
 
     /// Starts a sync of all that this replica has appended. Returns the position to wait for, or `None` without a
     /// journal.
-    pub(crate) fn sync(&self) -> Option<Position> {
+    pub(crate) fn start_sync(&self) -> Option<Position> {
         self.durable.as_ref()?.journal.sync_now();
-        Some(self.unsynced.appends.lock().last)
+        Some(self.unsynced.appends.lock().last_position)
     }
 
-    /// Calls `then` with `true` once the journal is durable up to `position`, or with `false` once it cannot become so.
+    /// Calls `continuation` with `true` once the journal is durable up to `position`, or with `false` once it cannot become so.
     pub(crate) fn once_durable(
         &self,
         position: Position,
-        then: impl FnOnce(&Self, bool) + Send + 'static,
+        continuation: impl FnOnce(&Self, bool) + Send + 'static,
     ) {
-        self.unsynced.continuations.lock().push_back((position, Box::new(then)));
+        self.unsynced.continuations.lock().push_back((position, Box::new(continuation)));
         // The position may have become durable meanwhile.
         self.run_continuations();
     }
@@ -178,8 +181,8 @@ impl Replica {
             let front = continuations.pop_front();
             self.unsynced.is_running_continuation.store(true, Ordering::SeqCst);
             drop(continuations);
-            if let Some((_, then)) = front {
-                then(self, result.is_ok());
+            if let Some((_, continuation)) = front {
+                continuation(self, result.is_ok());
             }
             self.unsynced.is_running_continuation.store(false, Ordering::SeqCst);
         }
@@ -188,13 +191,13 @@ impl Replica {
     /// Handles a sync up to `position`. Called by the journal's sync thread, or by a task that `append` has spawned.
     pub(crate) fn on_synced(&self, position: Position) {
         self.run_continuations();
-        let last = {
+        let last_ready = {
             let mut appends = self.unsynced.appends.lock();
             let ready = appends.sync_tokens.partition_point(|(needed, _)| *needed <= position);
             appends.sync_tokens.drain(..ready).next_back()
         };
         // Return only the last token to the shard, because it implies that all earlier ones are durable too.
-        if let Some((_, token)) = last {
+        if let Some((_, token)) = last_ready {
             self.handle(Input::Durable(token));
         }
     }

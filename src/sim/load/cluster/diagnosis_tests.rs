@@ -3,7 +3,7 @@
 use super::*;
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::table::Role;
-use crate::protocol::diagnosis::{Diagnoser, Diagnosis, Service, Step};
+use crate::protocol::diagnosis::{Action, Diagnoser, Diagnosis, Service};
 use crate::sim::load::Links;
 
 const SETTLE_TIME: Duration = Duration::from_secs(10);
@@ -14,7 +14,7 @@ const WRITES: usize = 24;
 /// Returns what `node` would tell its operator about whether it serves, and what to do.
 fn diagnose(cluster: &Cluster, node: usize) -> Diagnosis {
     let (host, world) = (cluster.world.host(node).unwrap(), &cluster.world);
-    let (home, stored) = (host.home().unwrap(), host.stored());
+    let (home, stored) = (host.home().unwrap(), host.stored_table());
     let overview =
         world.setup.layout.map(|it| Overview::of(home, stored.clone(), it, Mode::Eventual));
     let mut diagnoser = Diagnoser::new(home, overview.as_ref(), world.now());
@@ -29,7 +29,7 @@ fn diagnose(cluster: &Cluster, node: usize) -> Diagnosis {
 /// Whether `node` really serves: it answers writes to every shard.
 fn serves(cluster: &mut Cluster, node: usize) -> bool {
     let since = cluster.now();
-    cluster.set_owed(node, OwedReply::AnswerOrRefusal);
+    cluster.set_owed_reply(node, OwedReply::AnswerOrRefusal);
     (0..WRITES).for_each(|_| _ = cluster.set(node, SMALL_BYTES).unwrap());
     cluster.pass(SETTLE_TIME).unwrap();
     cluster.answered(since).len() == WRITES
@@ -66,13 +66,13 @@ fn starting_the_nodes_that_a_diagnosis_names_restores_service() {
             "seed {seed}: {diagnosis}"
         );
         // The advice is to start any `count` of the `named` nodes.
-        let Some(Step::Start(count, mut named)) = diagnosis.step.clone() else {
+        let Some(Action::Start(count, mut named)) = diagnosis.action.clone() else {
             assert_eq!(diagnosis.service, Service::Degraded, "seed {seed}: {diagnosis}");
             continue;
         };
-        assert!(named.iter().all(|it| down.contains(&number_of(*it))), "seed {seed}: {diagnosis}");
+        assert!(named.iter().all(|it| down.contains(&index_of(*it))), "seed {seed}: {diagnosis}");
         rng.shuffle(&mut named);
-        named[..count].iter().for_each(|it| cluster.bring_back(number_of(*it)).unwrap());
+        named[..count].iter().for_each(|it| cluster.bring_back(index_of(*it)).unwrap());
         cluster.pass(SETTLE_TIME).unwrap();
         let after = diagnose(&cluster, observer);
         assert!(

@@ -11,12 +11,12 @@ use crate::protocol::version::VersionVector;
 use crate::sim::partitioned::clients::COUNTER;
 use crate::sim::partitioned::operator::Operator;
 use crate::sim::records::Record;
-use crate::sim::world::{World, number_of};
+use crate::sim::world::{World, index_of};
 
 /// Checks that `replica` may be deleted: it has no orphans, enough other replicas serve according to `table`, and each
 /// of them has a durable copy of its writes. Replicas that are resyncing, or whose node is gone, are not examined.
 ///
-/// `records` are the clients' operations. `required` is the replica's vector from when it left the roster. Only the
+/// `records` are the clients' operations. `required_vector` is the replica's vector from when it left the roster. Only the
 /// writes in that vector must have copies, because the replica got any later ones from replicas that stay.
 pub(in crate::sim::partitioned) fn check_deletion(
     world: &World,
@@ -24,32 +24,32 @@ pub(in crate::sim::partitioned) fn check_deletion(
     table: &Table,
     operator: &Operator,
     replica: &Shard,
-    required: &VersionVector,
+    required_vector: &VersionVector,
     records: &[Record],
 ) -> Result<(), Violation> {
-    let (id, me) = (replica.config().shard, replica.config().node);
-    let fail = |what: String| Err(("copies", format!("shard {id} was deleted {what}")));
+    let (shard_id, deleting_node) = (replica.config().shard, replica.config().node);
+    let fail = |what: String| Err(("copies", format!("shard {shard_id} was deleted {what}")));
     if replica.orphans().next().is_some() {
         return fail("with its orphans".to_owned());
     }
-    let serving = table.placement(id).into_iter().flat_map(|placement| placement.serving());
-    let serving: Vec<_> = serving.filter(|node| *node != me).map(number_of).collect();
+    let serving = table.placement(shard_id).into_iter().flat_map(|placement| placement.serving());
+    let serving: Vec<_> = serving.filter(|node| *node != deleting_node).map(index_of).collect();
     // After a retirement the cluster may have too few nodes for all copies.
-    let wanted = if operator.has_retired { 1 } else { layout.replicas() };
-    if serving.len() < wanted {
+    let serving_min = if operator.has_retired { 1 } else { layout.replicas() };
+    if serving.len() < serving_min {
         return fail(format!("while only {} other replicas serve", serving.len()));
     }
     for node in serving.into_iter().filter(|node| !world.is_gone(*node)) {
         // This is the replica that `node` would recover from its disk.
-        let copy = world.durable_copy(node, id);
+        let copy = world.durable_copy(node, shard_id);
         // Skip a resyncing replica (`is_filling`). It has set its cells aside, so its vector does not include them.
         if copy.as_ref().is_some_and(Shard::is_filling) {
             continue;
         }
         let is_missing = |write: &&Record| {
-            dot_if_in_vector(layout, id, replica.vector(), write)
-                .is_some_and(|dot| required.contains(dot))
-                && !copy.as_ref().is_some_and(|copy| has_or_overwrites(copy, write, records))
+            dot_if_in_vector(layout, shard_id, replica.vector(), write)
+                .is_some_and(|dot| required_vector.contains(dot))
+                && !copy.as_ref().is_some_and(|copy| has_or_supersedes(copy, write, records))
         };
         if let Some(write) = records.iter().find(is_missing) {
             return fail(format!("while n{} has no durable copy of {write}", node + 1));
@@ -58,7 +58,7 @@ pub(in crate::sim::partitioned) fn check_deletion(
     Ok(())
 }
 
-/// Marks the writes of eventual mode whose last copy a node's crash has lost. `crashed_vectors` has the version vectors
+/// Marks the writes of eventual mode whose last copy a node's crash has lost. `vectors_before_crash` has the version vectors
 /// that the node's replicas had just before the crash.
 pub(in crate::sim::partitioned) fn mark_lost_writes(
     world: &World,
@@ -78,14 +78,14 @@ pub(in crate::sim::partitioned) fn mark_lost_writes(
             .collect();
         for record in records.iter_mut() {
             let is_eventual = record.written.is_some_and(|(stamp, _)| stamp.epoch.0 % 2 == 0);
-            let is_last_copy = |dot| {
+            let has_no_copy_left = |dot| {
                 !remaining_copies.iter().any(|(vector, fold)| {
                     // A fold removes finished origins from the vector, so their dots are looked up in the fold.
-                    vector.contains(dot) || fold.as_ref().is_some_and(|it| it.holds(dot))
+                    vector.contains(dot) || fold.as_ref().is_some_and(|it| it.lists(dot))
                 })
             };
             record.is_lost_in_crash |= is_eventual
-                && dot_if_in_vector(layout, id, &vector, record).is_some_and(is_last_copy);
+                && dot_if_in_vector(layout, id, &vector, record).is_some_and(has_no_copy_left);
         }
     }
 }
@@ -97,7 +97,7 @@ pub(in crate::sim::partitioned) fn check_dropped_nodes(
     operator: &Operator,
 ) -> Result<(), Violation> {
     let removed = before.nodes.keys().filter(|node| !after.nodes.contains_key(node));
-    match removed.map(|node| number_of(*node)).find(|node| !operator.dismissed.contains(node)) {
+    match removed.map(|node| index_of(*node)).find(|node| !operator.dismissed.contains(node)) {
         Some(node) => Err(("suspicion", format!("n{} was removed from the table", node + 1))),
         None => Ok(()),
     }
@@ -108,9 +108,9 @@ pub(in crate::sim::partitioned) fn check_dropped_nodes(
 ///
 /// A `SET` or `DEL` is superseded by a greater stamp for its key. An increment is superseded by a later one of the same
 /// origin and key, because that origin's count includes both.
-fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
+fn has_or_supersedes(copy: &Shard, write: &Record, records: &[Record]) -> bool {
     let Some((stamp, dot)) = write.written else { return false };
-    let has_dot = |dot| copy.vector().contains(dot) || copy.state().fold_holds(dot);
+    let has_dot = |dot| copy.vector().contains(dot) || copy.state().is_folded(dot);
     if write.stored_value().is_some() {
         let shown = copy.store().reader().stamp(write.key().as_bytes());
         return has_dot(dot) || shown.is_some_and(|(shown_stamp, _)| shown_stamp > stamp);

@@ -5,10 +5,10 @@
 use super::Violation;
 use crate::sim::linearizable::{Action, Answer};
 use crate::sim::partitioned::clients::{COUNTER, DELETE_ONLY};
-use crate::sim::records::{Orphans, Record, by_key};
+use crate::sim::records::{ExcusedWrites, Record, by_key};
 
 /// Whether the write must have taken effect: it was acknowledged, and neither a crash nor an orphan excuses its loss.
-fn must_survive(record: &Record, orphans: &Orphans) -> bool {
+fn must_survive(record: &Record, orphans: &ExcusedWrites) -> bool {
     record.is_acknowledged() && !record.is_lost_in_crash && !orphans.explains_absence_of(record)
 }
 
@@ -17,7 +17,7 @@ fn must_survive(record: &Record, orphans: &Orphans) -> bool {
 pub(in crate::sim::partitioned) fn check(
     records: &[Record],
     first_final_read: usize,
-    orphans: &Orphans,
+    orphans: &ExcusedWrites,
 ) -> Result<(), Violation> {
     let keys = by_key(&records[..first_final_read]);
     // Counters come last, because the failure of any other key is more useful: it names the lost write.
@@ -42,7 +42,7 @@ fn check_counter(
     read: &Record,
     shown: Option<&str>,
     history: &[&Record],
-    orphans: &Orphans,
+    orphans: &ExcusedWrites,
 ) -> Result<(), Violation> {
     let increments = || history.iter().filter(|it| it.operation.action != Action::Read);
     let least = increments().filter(|it| must_survive(it, orphans)).count();
@@ -58,7 +58,7 @@ fn check_register(
     read: &Record,
     shown: Option<&str>,
     history: &[&Record],
-    orphans: &Orphans,
+    orphans: &ExcusedWrites,
 ) -> Result<(), Violation> {
     let stamp = |record: &Record| record.written.map(|(stamp, _)| stamp);
     let surviving_writes = || history.iter().filter(|it| must_survive(it, orphans));

@@ -59,7 +59,7 @@ fn check_pipeline_order(records: &[&Record]) -> Result<(), Violation> {
     for (index, read) in records.iter().enumerate() {
         let Some(returned) = read.read_value() else { continue };
         let (before, after) = records.split_at(index);
-        let is_same_pipeline = |record: &&&Record| record.pipeline == read.pipeline;
+        let is_same_pipeline = |record: &&&Record| record.pipeline_start == read.pipeline_start;
         let previous =
             before.iter().rev().take_while(is_same_pipeline).find(|it| it.stored_value().is_some());
         let is_from_unknown_write =

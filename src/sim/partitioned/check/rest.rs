@@ -11,7 +11,7 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
 use crate::sim::plan::id_of;
-use crate::sim::world::{World, keeps_backlog, number_of};
+use crate::sim::world::{World, index_of, keeps_backlog};
 
 /// Fails with the reason why the running nodes are not at rest. `table` is the latest placement table.
 pub(in crate::sim::partitioned) fn check(
@@ -25,17 +25,18 @@ pub(in crate::sim::partitioned) fn check(
     let mut replica_counts = BTreeSet::new();
     for (node, host) in world.hosts() {
         let node_number = node + 1;
-        let version = host.stored().table.version;
+        let version = host.stored_table().table.version;
         require(version == table.version, || format!("n{node_number} has table {version}"))?;
         let is_linked = |peer: &NodeId| *peer == id_of(node) || host.is_linked(*peer);
         require(table.nodes.keys().all(is_linked), || format!("n{node_number} lacks a link"))?;
-        let is_placed = |placement: &Placement| placement.role(id_of(node)).is_some();
+        let is_assigned_to_node = |placement: &Placement| placement.role(id_of(node)).is_some();
         for (id, shard) in host.data_shards() {
-            let is_wanted = table.placement(id).is_some_and(is_placed);
+            let is_wanted = table.placement(id).is_some_and(is_assigned_to_node);
             let has_orphans = shard.orphans().next().is_some();
             require(is_wanted || has_orphans, || format!("n{node_number} still holds shard {id}"))?;
         }
-        let replica_count = table.shards.iter().filter(|placement| is_placed(placement)).count();
+        let replica_count =
+            table.shards.iter().filter(|placement| is_assigned_to_node(placement)).count();
         if table.nodes[&id_of(node)].is_draining {
             require(replica_count == 0, || format!("n{node_number} is not drained"))?;
             continue;
@@ -54,30 +55,30 @@ pub(in crate::sim::partitioned) fn check(
     require(is_balanced, || format!("nodes hold {replica_counts:?} replicas"))?;
     table.placements().try_for_each(|(id, placement)| {
         check_replicas(world, layout, table.mode, id, placement)
-            .map_err(|why| format!("shard {id}: {why}"))
+            .map_err(|reason| format!("shard {id}: {reason}"))
     })?;
     let mut staying = world.hosts().filter(|(node, _)| !table.nodes[&id_of(*node)].is_draining);
-    let why = staying.find_map(|(node, _)| {
+    let failure = staying.find_map(|(node, _)| {
         Some(format!("n{} is not ready: {}", node + 1, unready_reason(world, node)?))
     });
-    why.map_or(Ok(()), Err)
+    failure.map_or(Ok(()), Err)
 }
 
 /// Returns why a node would fail its first readiness check now, if it would.
 fn unready_reason(world: &World, node: usize) -> Option<String> {
     let ((overview, reports), host, now) =
-        (collect_status(world, node)?, world.host(node)?, world.clock(node));
-    let reason = |result| if let Readiness::Unready(why) = result { Some(why) } else { None };
+        (collect_status(world, node)?, world.host(node)?, world.monotonic_time(node));
+    let reason_of = |result| if let Readiness::Unready(text) = result { Some(text) } else { None };
     let role = |id| overview.table().placement(id)?.role(overview.me);
     let mut serving = host.data_shards().filter(|(id, _)| role(*id) == Some(Role::Serving));
     let replica_reason = |(_, shard)| {
-        readiness::replica_starting(&overview, shard, now)
-            .or_else(|| reason(readiness::replica(shard)))
+        readiness::replica_startup_wait(&overview, shard, now)
+            .or_else(|| reason_of(readiness::replica(shard)))
     };
-    reason(readiness::node(&overview, host.home()?, now))
+    reason_of(readiness::of_node(&overview, host.home()?, now))
         .or_else(|| serving.find_map(replica_reason))
-        .or_else(|| readiness::cluster_starting(&overview, host.home()?))
-        .or_else(|| readiness::voters_starting(&overview, &reports))
+        .or_else(|| readiness::cluster_startup_wait(&overview, host.home()?))
+        .or_else(|| readiness::voters_startup_wait(&overview, &reports))
 }
 
 /// Fails with the reason why the replicas of shard `id` are incomplete, still have work to do, or differ.
@@ -89,10 +90,10 @@ fn check_replicas(
     placement: &Placement,
 ) -> Result<(), String> {
     let members: BTreeSet<NodeId> = placement.nodes().collect();
-    let copies = layout.replicas();
-    require(members.len() == copies, || format!("it has {} replicas", members.len()))?;
+    let copy_count = layout.replicas();
+    require(members.len() == copy_count, || format!("it has {} replicas", members.len()))?;
     let mut summaries = Vec::new();
-    for node in members.iter().map(|node| number_of(*node)) {
+    for node in members.iter().map(|node| index_of(*node)) {
         let ensure =
             |condition: bool, what: &str| require(condition, || format!("n{} {what}", node + 1));
         let Some(shard) = world.host(node).and_then(|host| host.shard(id)) else {
@@ -112,7 +113,7 @@ fn check_replicas(
                 !shard.has_vote() || is_best_primary(world, placement, status.primary);
             ensure(has_best_primary, "follows another primary than the best one")?;
             // The number of voters is the largest odd number up to the number of copies.
-            let voters_wanted = (copies - 1) | 1;
+            let voters_wanted = (copy_count - 1) | 1;
             ensure(status.voters.len() == voters_wanted, "has another number of voters")?;
         }
         summaries.push(shard.summary());
@@ -125,9 +126,8 @@ fn check_replicas(
 fn is_best_primary(world: &World, placement: &Placement, primary: Option<NodeId>) -> bool {
     let majority_round_trip = |node: NodeId| {
         let others = placement.serving().filter(|it| *it != node);
-        let mut trips = Vec::from_iter(
-            others.map(|it| world.network.round_trip(number_of(node), number_of(it))),
-        );
+        let mut trips =
+            Vec::from_iter(others.map(|it| world.network.round_trip(index_of(node), index_of(it))));
         trips.sort_unstable();
         trips.get(trips.len().saturating_sub(1) / 2).copied().unwrap_or_default()
     };
@@ -136,6 +136,6 @@ fn is_best_primary(world: &World, placement: &Placement, primary: Option<NodeId>
     })
 }
 
-fn require(condition: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
-    if condition { Ok(()) } else { Err(otherwise()) }
+fn require(condition: bool, reason: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(reason()) }
 }

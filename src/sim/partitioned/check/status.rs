@@ -18,7 +18,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::sim::defect::Defect;
 use crate::sim::plan::{id_of, wall_at};
-use crate::sim::world::{World, number_of};
+use crate::sim::world::{World, index_of};
 
 /// How long a move or switch may stall without a reported cause: longer than its retries and a resync's pause.
 const STALL_TIME: Duration = Duration::from_secs(30);
@@ -27,7 +27,7 @@ const STALL_TIME: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(in crate::sim::partitioned) struct StatusChecker {
     /// The shards that have a pending move or switch, and no reported cause for a delay.
-    unexplained: BTreeMap<ShardId, Stall>,
+    unexplained_stalls: BTreeMap<ShardId, Stall>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ impl StatusChecker {
         if is_at_rest(&overview, &reports) {
             for (id, placement) in overview.table().placements() {
                 check_redundancy(world, overview.layout.replicas(), id, placement)
-                    .map_err(|why| ("tolerance", format!("at rest, but shard {id} {why}")))?;
+                    .map_err(|reason| ("tolerance", format!("at rest, but shard {id} {reason}")))?;
             }
         }
         let mut troubles = troubles(&overview, &reports);
@@ -72,11 +72,14 @@ impl StatusChecker {
         let stall_of = |(id, placement): (ShardId, &Placement)| {
             let table_version = placement.changed_in;
             let ongoing_stall =
-                self.unexplained.get(&id).filter(|it| it.table_version == table_version);
+                self.unexplained_stalls.get(&id).filter(|it| it.table_version == table_version);
             (id, ongoing_stall.copied().unwrap_or(Stall { table_version, since: world.now() }))
         };
-        self.unexplained = waiting.map(stall_of).collect();
-        match self.unexplained.iter().find(|(_, stall)| world.now().since(stall.since) > STALL_TIME)
+        self.unexplained_stalls = waiting.map(stall_of).collect();
+        match self
+            .unexplained_stalls
+            .iter()
+            .find(|(_, stall)| world.now().since(stall.since) > STALL_TIME)
         {
             Some((id, _)) => {
                 Err(("explained", format!("shard {id} stands still without a notice")))
@@ -92,48 +95,50 @@ pub(in crate::sim::partitioned) fn collect_status(
     observer: usize,
 ) -> Option<(Overview, Reports)> {
     let (host, setup) = (world.host(observer)?, &world.setup);
-    let (stored, flag) = (host.stored(), setup.consistency_flag.unwrap_or_default());
-    let overview = Overview::of(host.shard(CONTROL)?, stored, setup.layout?, flag);
+    let (stored, consistency_flag) =
+        (host.stored_table(), setup.consistency_flag.unwrap_or_default());
+    let overview = Overview::of(host.shard(CONTROL)?, stored, setup.layout?, consistency_flag);
     let report = |id: &NodeId| {
-        let host = world.host(number_of(*id)).filter(|_| world.is_responsive(number_of(*id)))?;
-        let now = world.clock(number_of(*id));
+        let host = world.host(index_of(*id)).filter(|_| world.is_responsive(index_of(*id)))?;
+        let now = world.monotonic_time(index_of(*id));
         let replica = |(id, shard)| {
             let mut report = ReplicaReport::of(shard, now, wall_at(now));
             // `owes_vote` says that the replica has yet to become a voter. This injected bug hides that, to test the
             // checker.
-            report.owes_vote &= !setup.has(Defect::HidesVoters);
+            report.owes_vote &= !setup.has_defect(Defect::HidesVoters);
             (id, report)
         };
-        let (version, replicas) = (host.stored().table.version, host.data_shards().map(replica));
+        let (version, replicas) =
+            (host.stored_table().table.version, host.data_shards().map(replica));
         Some((*id, NodeReport::new(host.shard(CONTROL)?, version, replicas.collect(), None)))
     };
     let mut reports = Reports(overview.up.iter().filter_map(report).collect());
     // This injected bug drops the other nodes' reports, and with them the news of their missing links.
-    reports.0.retain(|node, _| *node == id_of(observer) || !setup.has(Defect::HidesLinks));
+    reports.0.retain(|node, _| *node == id_of(observer) || !setup.has_defect(Defect::HidesLinks));
     Some((overview, reports))
 }
 
-/// Checks that a shard has its `wanted` copies, not counting resyncing ones (`is_filling`), and enough voters.
+/// Checks that a shard has its `copies_wanted` copies, not counting resyncing ones (`is_filling`), and enough voters.
 fn check_redundancy(
     world: &World,
-    wanted: usize,
+    copies_wanted: usize,
     id: ShardId,
     placement: &Placement,
 ) -> Result<(), String> {
-    let replica = |node: NodeId| world.host(number_of(node))?.shard(id);
+    let replica = |node: NodeId| world.host(index_of(node))?.shard(id);
     let copies: Vec<&Shard> =
         placement.serving().filter_map(replica).filter(|shard| !shard.is_filling()).collect();
-    if copies.len() < wanted {
-        return Err(format!("has {} of {wanted} copies", copies.len()));
+    if copies.len() < copies_wanted {
+        return Err(format!("has {} of {copies_wanted} copies", copies.len()));
     }
     let statuses = || copies.iter().map(|shard| shard.strong_status());
     let has_replica = |node: NodeId| placement.role(node).is_some();
     if statuses().any(|status| status.mode == Mode::Strong) {
-        let voting = copies.iter().filter(|shard| shard.votes(shard.config().node)).count();
+        let voter_count = copies.iter().filter(|shard| shard.is_voter(shard.config().node)).count();
         // A log's number of voters is the largest odd number up to the number of copies.
-        let voters_wanted = (wanted - 1) | 1;
-        if voting < voters_wanted {
-            return Err(format!("has {voting} voters"));
+        let voters_wanted = (copies_wanted - 1) | 1;
+        if voter_count < voters_wanted {
+            return Err(format!("has {voter_count} voters"));
         }
     } else if statuses().all(|status| {
         // A shard that has been in strong mode keeps its voters in eventual mode. The next switch needs a majority of

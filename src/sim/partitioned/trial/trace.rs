@@ -8,7 +8,7 @@ use crate::protocol::event::Event;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::sim::partitioned::script::OperatorOrder;
 use crate::sim::records::Record;
-use crate::sim::world::{World, number_of};
+use crate::sim::world::{World, index_of};
 
 pub(super) fn order(order: OperatorOrder) -> String {
     match order {
@@ -36,7 +36,7 @@ pub(super) fn events(world: &World) -> Vec<String> {
         };
         Some(format!("n{} {}: {what}", observer + 1, shard_name(*shard)))
     };
-    world.output().events.iter().zip(&world.effects.sources).filter_map(line).collect()
+    world.output().events.iter().zip(&world.effects.event_sources).filter_map(line).collect()
 }
 
 /// Describes what has changed from the placement table `before` to `table`.
@@ -81,7 +81,7 @@ pub(super) fn end(world: &World, records: &[Record]) -> Vec<String> {
 }
 
 fn node_name(node: NodeId) -> String {
-    format!("n{}", number_of(node) + 1)
+    format!("n{}", index_of(node) + 1)
 }
 
 fn shard_name(shard: ShardId) -> String {

@@ -10,7 +10,7 @@ use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
 
 /// The most entries that a trim with `~` removes without `LIMIT`: Redis' default.
-const APPROXIMATE_LIMIT: u64 = 10_000;
+const APPROXIMATE_TRIM_LIMIT: u64 = 10_000;
 
 const NOT_ABOVE_TOP: CommandError = CommandError::Text(
     "ERR The ID specified in XADD is equal or smaller than the target stream top item",
@@ -39,7 +39,7 @@ enum NewId {
 struct Options {
     threshold: Option<Threshold>,
     /// Whether `~` was given. Unlike in Redis the trim is still exact, but it removes at most `limit` entries, or by
-    /// default `APPROXIMATE_LIMIT`.
+    /// default `APPROXIMATE_TRIM_LIMIT`.
     is_approximate: bool,
     limit: Option<u64>,
     /// Whether `NOMKSTREAM` was given.
@@ -50,8 +50,8 @@ struct Options {
 }
 
 impl Options {
-    /// Parses the options of `XADD` if `is_add`, and otherwise those of `XTRIM`.
-    fn parse(request: &CommandRequest<'_>, is_add: bool) -> Result<Self, CommandError> {
+    /// Parses the options of `XADD` if `is_xadd`, and otherwise those of `XTRIM`.
+    fn parse(request: &CommandRequest<'_>, is_xadd: bool) -> Result<Self, CommandError> {
         let (mut options, mut index) = (Self::default(), 2);
         while index < request.len() {
             let (argument, remaining) = (request.argument(index), request.len() - index - 1);
@@ -64,9 +64,9 @@ impl Options {
                     limit
                         .map_err(|_| CommandError::Text("ERR The LIMIT argument must be >= 0."))?,
                 );
-            } else if is_add && request.is(index, "nomkstream") {
+            } else if is_xadd && request.is(index, "nomkstream") {
                 options.must_exist = true;
-            } else if is_add {
+            } else if is_xadd {
                 // The first argument that is not an option is the ID, and the entry's fields follow it.
                 options.id = match argument.strip_suffix(b"-*") {
                     _ if *argument == *b"*" => NewId::Automatic,
@@ -87,7 +87,7 @@ impl Options {
             (None, Some(1..)) => {
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
             }
-            (None, _) if !is_add => {
+            (None, _) if !is_xadd => {
                 "ERR syntax error, XTRIM must be called with a trimming strategy"
             }
             (_, Some(_)) if !options.is_approximate => {
@@ -111,44 +111,44 @@ impl Options {
         let has_operator =
             index + 2 < request.len() && (request.is(index + 1, "~") || request.is(index + 1, "="));
         self.is_approximate = has_operator && request.is(index + 1, "~");
-        let last = index + 1 + usize::from(has_operator);
+        let threshold_index = index + 1 + usize::from(has_operator);
         self.threshold = Some(if request.is(index, "minid") {
-            Threshold::MinId(Id::parse(&request.argument(last))?)
+            Threshold::MinId(Id::parse(&request.argument(threshold_index))?)
         } else {
             Threshold::Length(
-                u64::try_from(request.integer(last)?)
+                u64::try_from(request.integer(threshold_index)?)
                     .map_err(|_| CommandError::Text("ERR The MAXLEN argument must be >= 0."))?,
             )
         });
-        Ok(last)
+        Ok(threshold_index)
     }
 
     /// Trims the stream, and returns how many entries were removed. Saves the stream's metadata if entries were
-    /// removed, or if the caller has changed it (`is_changed`).
-    fn trim(&self, cx: &mut Execution<'_>, mut stream: Stream<'_>, is_changed: bool) -> usize {
+    /// removed, or if the caller has changed it (`is_meta_changed`).
+    fn trim(&self, cx: &mut Execution<'_>, mut stream: Stream<'_>, is_meta_changed: bool) -> usize {
         // `LIMIT 0` means no limit.
         let limit = self
             .limit
-            .or(self.is_approximate.then_some(APPROXIMATE_LIMIT))
+            .or(self.is_approximate.then_some(APPROXIMATE_TRIM_LIMIT))
             .filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(u64::MAX);
-        // Remove up to `count` of the oldest entries, with IDs up to `last`.
-        let (last, count) = match self.threshold {
+        // Remove up to `count` of the oldest entries, with IDs up to `last_id`.
+        let (last_id, count) = match self.threshold {
             Some(Threshold::Length(length)) => (Id::MAX, stream.meta.length.saturating_sub(length)),
             Some(Threshold::MinId(id)) => (id, u64::MAX),
             None => (Id::MIN, 0),
         };
         let count = usize::try_from(count.min(limit)).unwrap_or(usize::MAX);
         let mut trimmed = if count > 0 {
-            stream.ids(cx, (Id::MIN, last), Direction::OldestFirst, count)
+            stream.ids(cx, (Id::MIN, last_id), Direction::OldestFirst, count)
         } else {
             Vec::new()
         };
-        // The range includes `last`, but `MINID` keeps the entry with that very ID.
+        // The range includes `last_id`, but `MINID` keeps the entry with that very ID.
         trimmed
             .pop_if(|id| matches!(self.threshold, Some(Threshold::MinId(min_id)) if min_id == *id));
         stream.meta.length = stream.meta.length.saturating_sub(trimmed.len() as u64);
-        if is_changed || !trimmed.is_empty() {
+        if is_meta_changed || !trimmed.is_empty() {
             stream.save(cx);
         }
         trimmed.iter().filter(|id| stream.remove_entry(cx, **id)).count()
@@ -159,8 +159,8 @@ pub(in crate::protocol::command) fn xadd(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let is_add = true;
-    let (key, options) = (request.argument(1), Options::parse(request, is_add)?);
+    let is_xadd = true;
+    let (key, options) = (request.argument(1), Options::parse(request, is_xadd)?);
     let fields = request.arguments_from(options.first_field_index);
     if fields.is_empty() || fields.len() % 2 == 1 {
         return Err(CommandError::Arity);
@@ -171,11 +171,11 @@ pub(in crate::protocol::command) fn xadd(
     if existing.is_none() && options.must_exist {
         return Ok(Answer::Nil);
     }
-    let last = existing.map_or(Id::MIN, |stream| stream.meta.last);
+    let last_id = existing.map_or(Id::MIN, |stream| stream.meta.last);
     let exhausted = CommandError::Text(
         "ERR The stream has exhausted the last possible ID, unable to add more items",
     );
-    let next @ Id(next_milliseconds, _) = last.next().ok_or(exhausted)?;
+    let next @ Id(next_milliseconds, _) = last_id.next().ok_or(exhausted)?;
     let id = match options.id {
         NewId::Automatic => next.max(Id(cx.now().0, 0)),
         NewId::AutomaticAt(milliseconds) if milliseconds >= next_milliseconds => {
@@ -190,8 +190,8 @@ pub(in crate::protocol::command) fn xadd(
     stream.meta.last = id;
     stream.meta.length += 1;
     stream.meta.added += 1;
-    let is_changed = true;
-    options.trim(cx, stream, is_changed);
+    let is_meta_changed = true;
+    options.trim(cx, stream, is_meta_changed);
     Ok(id.into())
 }
 
@@ -199,11 +199,11 @@ pub(in crate::protocol::command) fn xtrim(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (is_add, is_changed) = (false, false);
-    let (key, options) = (request.argument(1), Options::parse(request, is_add)?);
+    let (is_xadd, is_meta_changed) = (false, false);
+    let (key, options) = (request.argument(1), Options::parse(request, is_xadd)?);
     cx.set_events("xtrim", "xtrim");
     Ok(Answer::count(
-        Stream::open(cx, &key)?.map_or(0, |stream| options.trim(cx, stream, is_changed)),
+        Stream::open(cx, &key)?.map_or(0, |stream| options.trim(cx, stream, is_meta_changed)),
     ))
 }
 
@@ -270,16 +270,16 @@ pub(in crate::protocol::command) fn xsetid(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (key, last, mut added, mut max_deleted) =
+    let (key, last_id, mut entries_added, mut max_deleted) =
         (request.argument(1), Id::parse(&request.argument(2))?, None, Id::MIN);
     for index in (3..request.len()).step_by(2) {
         if request.is(index, "entriesadded") && index + 1 < request.len() {
             let count = u64::try_from(request.integer(index + 1)?);
-            added =
+            entries_added =
                 Some(count.map_err(|_| CommandError::Text("ERR entries_added must be positive"))?);
         } else if request.is(index, "maxdeletedid") && index + 1 < request.len() {
             max_deleted = Id::parse(&request.argument(index + 1))?;
-            if last < max_deleted {
+            if last_id < max_deleted {
                 return Err(CommandError::Text(
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
                 ));
@@ -290,16 +290,16 @@ pub(in crate::protocol::command) fn xsetid(
     }
     let mut stream = Stream::open(cx, &key)?.ok_or(Refused::NoKey)?;
     let newest_entry = stream.ids(cx, (Id::MIN, Id::MAX), Direction::NewestFirst, 1).pop();
-    if newest_entry.is_some_and(|newest| last < newest) {
+    if newest_entry.is_some_and(|newest| last_id < newest) {
         return Err(CommandError::Text(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
         ));
-    } else if added.is_some_and(|added| added < stream.meta.length) {
+    } else if entries_added.is_some_and(|added| added < stream.meta.length) {
         return Err(CommandError::Text(
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
-    (stream.meta.last, stream.meta.added) = (last, added.unwrap_or(stream.meta.added));
+    (stream.meta.last, stream.meta.added) = (last_id, entries_added.unwrap_or(stream.meta.added));
     if max_deleted != Id::MIN {
         stream.meta.max_deleted = max_deleted;
     }

@@ -23,49 +23,53 @@ const NO_KEY: CommandError = CommandError::Text(
 pub(super) struct Progress {
     meta: Meta,
     /// The ID of the stream's first entry.
-    first: Id,
+    first_id: Id,
 }
 
 impl Progress {
     pub(super) fn of(cx: &Execution<'_>, stream: Stream<'_>) -> Self {
-        Self { meta: stream.meta, first: stream.first_id(cx) }
+        Self { meta: stream.meta, first_id: stream.first_id(cx) }
     }
 
     /// Returns the group's state after entry `id` was delivered to it.
     pub(super) fn advance(&self, group: Group, id: Id) -> Group {
-        let counted = group
+        let trusted_count = group
             .entries_read
             .filter(|_| !self.has_deletion_from(id))
             .map(|read| read.saturating_add(1));
-        Group { last_delivered: id, entries_read: counted.or_else(|| self.added_up_to(id)) }
+        Group {
+            last_delivered: id,
+            entries_read: trusted_count.or_else(|| self.entries_added_up_to(id)),
+        }
     }
 
     /// Returns how many entries the group has yet to read, if that is known.
     pub(super) fn lag(&self, group: Group) -> Option<i64> {
-        let counted = group
+        let trusted_count = group
             .entries_read
             .filter(|_| self.meta.added > 0 && !self.has_deletion_from(group.last_delivered));
-        let entries_read = counted.or_else(|| self.added_up_to(group.last_delivered))?;
+        let entries_read =
+            trusted_count.or_else(|| self.entries_added_up_to(group.last_delivered))?;
         Some(self.meta.added.wrapping_sub(entries_read).cast_signed())
     }
 
     /// Whether `XDEL` has left a gap among the remaining entries, at or after `id`.
     fn has_deletion_from(&self, id: Id) -> bool {
         let Meta { length, max_deleted, .. } = self.meta;
-        length > 0 && max_deleted != Id::MIN && self.first <= max_deleted && id <= max_deleted
+        length > 0 && max_deleted != Id::MIN && self.first_id <= max_deleted && id <= max_deleted
     }
 
     /// Returns how many entries were ever added up to and including `id`. That is known only at the ends of the stream.
-    fn added_up_to(&self, id: Id) -> Option<u64> {
+    fn entries_added_up_to(&self, id: Id) -> Option<u64> {
         let Meta { length, last, max_deleted, added } = self.meta;
         let includes_all_entries = added == 0 || id == last || length == 0 && id < last;
         if includes_all_entries {
             return Some(added);
         }
         // If the stream has no gap, all removed entries came before its first one.
-        let has_no_gap = max_deleted == Id::MIN || max_deleted < self.first;
-        (id < last && id <= self.first && has_no_gap)
-            .then(|| added.saturating_sub(length) + u64::from(id == self.first))
+        let has_no_gap = max_deleted == Id::MIN || max_deleted < self.first_id;
+        (id < last && id <= self.first_id && has_no_gap)
+            .then(|| added.saturating_sub(length) + u64::from(id == self.first_id))
     }
 }
 

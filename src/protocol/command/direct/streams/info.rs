@@ -53,12 +53,12 @@ pub(in crate::protocol::command) fn groups(
 ) -> DirectResult {
     let stream = open_existing(cx, request)?;
     let describe = |(name, group): (Vec<u8>, Group)| {
-        let (consumers, pending) =
+        let (consumer_count, pending_count) =
             (stream.consumers(cx, &name).len(), stream.all_pending(cx, &name).len());
         let counts = map_answer([
             ("name", Answer::Bulk(name)),
-            ("consumers", Answer::count(consumers)),
-            ("pending", Answer::count(pending)),
+            ("consumers", Answer::count(consumer_count)),
+            ("pending", Answer::count(pending_count)),
         ]);
         concat_maps([counts, describe_progress(cx, stream, group)])
     };
@@ -73,12 +73,12 @@ pub(in crate::protocol::command) fn consumers(
     stream.group(cx, &group).ok_or_else(|| no_group_error(stream.key, &group))?;
     let pending = stream.all_pending(cx, &group);
     let counts = count_by_consumer(&pending);
-    let describe = |(name, last_seen): (Vec<u8>, u64)| {
+    let describe = |(name, last_seen_at): (Vec<u8>, u64)| {
         let pending = Answer::count(counts.get(&name[..]).copied().unwrap_or(0));
         map_answer([
             ("name", Answer::Bulk(name)),
             ("pending", pending),
-            ("idle", integer_answer(cx.now().0.saturating_sub(last_seen))),
+            ("idle", integer_answer(cx.now().0.saturating_sub(last_seen_at))),
         ])
     };
     Ok(Answer::Array(stream.consumers(cx, &group).into_iter().map(describe).collect()))
@@ -159,13 +159,13 @@ fn describe_group_in_full(
                 .collect(),
         )
     };
-    let consumers = stream.consumers(cx, &name).into_iter().map(|(consumer, last_seen)| {
+    let consumers = stream.consumers(cx, &name).into_iter().map(|(consumer, last_seen_at)| {
         let its_pending = all_pending.iter().filter(|(_, pending)| *pending.consumer == consumer);
         let (total, with_consumer) = (its_pending.clone().count(), false);
         let rows = its_pending.take(count).map(|entry| row(entry, with_consumer)).collect();
         map_answer([
             ("name", Answer::bulk(&consumer)),
-            ("seen-time", integer_answer(last_seen)),
+            ("seen-time", integer_answer(last_seen_at)),
             ("pel-count", Answer::count(total)),
             ("pending", Answer::Array(rows)),
         ])

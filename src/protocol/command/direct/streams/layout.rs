@@ -130,7 +130,7 @@ impl<'k> Stream<'k> {
 
     /// Prepares an absent key for a new stream.
     pub(super) fn create(cx: &mut Execution<'_>, key: &'k [u8]) -> Self {
-        cx.prepare_new_key_exclusive(key);
+        cx.replace_absent_key(key);
         Self { key, meta: Meta::default() }
     }
 

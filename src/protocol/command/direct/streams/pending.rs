@@ -11,7 +11,7 @@ use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
 
 /// How many pending entries `XAUTOCLAIM` scans per entry that it may claim.
-const ATTEMPTS_PER_CLAIM: usize = 10;
+const SCANNED_PER_CLAIM: usize = 10;
 
 /// How many entries `XAUTOCLAIM` may claim without `COUNT`.
 const DEFAULT_AUTOCLAIM_COUNT: usize = 100;
@@ -22,11 +22,11 @@ struct Claim<'a> {
     group: Argument<'a>,
     consumer: Argument<'a>,
     /// Only entries that have been idle for this many milliseconds are claimed.
-    min_idle: u64,
+    min_idle_ms: u64,
     /// The delivery time to record, in milliseconds since 1970.
     delivered_at: u64,
     /// The delivery count to record (`RETRYCOUNT`). Without it, a claim counts as one more delivery.
-    deliveries: Option<u64>,
+    delivery_count: Option<u64>,
     /// `JUSTID`: the reply has only IDs, and the claim does not count as a delivery.
     is_just_id: bool,
 }
@@ -53,7 +53,7 @@ fn open_with_group<'k>(
 
 impl Pending {
     /// Returns the milliseconds since the last delivery.
-    pub(super) fn idle(&self, cx: &Execution<'_>) -> u64 {
+    pub(super) fn idle_ms(&self, cx: &Execution<'_>) -> u64 {
         cx.now().0.saturating_sub(self.delivered_at)
     }
 }
@@ -63,18 +63,18 @@ impl<'a> Claim<'a> {
         cx: &Execution<'_>,
         request: &CommandRequest<'a>,
         stream: Stream<'a>,
-        min_idle: i64,
+        min_idle_ms: i64,
     ) -> Result<Self, Refused> {
-        let (group, consumer, min_idle) =
-            (request.argument(2), request.argument(3), u64::try_from(min_idle).unwrap_or(0));
+        let (group, consumer, min_idle_ms) =
+            (request.argument(2), request.argument(3), u64::try_from(min_idle_ms).unwrap_or(0));
         check_name_lengths(&group, &consumer)?;
         Ok(Self {
             stream,
             group,
             consumer,
-            min_idle,
+            min_idle_ms,
             delivered_at: cx.now().0,
-            deliveries: None,
+            delivery_count: None,
             is_just_id: false,
         })
     }
@@ -82,7 +82,7 @@ impl<'a> Claim<'a> {
     /// Transfers a pending entry to the claiming consumer, and returns its part of the reply.
     fn transfer(&self, cx: &mut Execution<'_>, id: Id, pending: &Pending, entry: Answer) -> Answer {
         let deliveries = self
-            .deliveries
+            .delivery_count
             .unwrap_or(pending.deliveries.saturating_add(u64::from(!self.is_just_id)));
         let claimed = Pending {
             consumer: self.consumer.to_vec().into(),
@@ -120,7 +120,7 @@ pub(in crate::protocol::command) fn xpending(
     } else if !(6..=9).contains(&request.len()) {
         return Err(Refused::Syntax.into());
     }
-    let (min_idle, start_index) = if request.is(3, "idle") {
+    let (min_idle_ms, start_index) = if request.is(3, "idle") {
         (u64::try_from(request.integer(4)?).unwrap_or(0), 5)
     } else {
         (0, 3)
@@ -135,12 +135,13 @@ pub(in crate::protocol::command) fn xpending(
     );
     let consumer = (start_index + 3 < request.len()).then(|| request.argument(start_index + 3));
     let is_wanted = |pending: &Pending| {
-        pending.idle(cx) >= min_idle && consumer.is_none_or(|name| **pending.consumer == *name)
+        pending.idle_ms(cx) >= min_idle_ms
+            && consumer.is_none_or(|name| **pending.consumer == *name)
     };
     let (stream, _) = open_with_group(cx, request)?;
     let listed = stream.pending_in(cx, &request.argument(2), range, count, is_wanted);
     let row = |(id, pending): (Id, Pending)| {
-        let numbers = [pending.idle(cx), pending.deliveries]
+        let numbers = [pending.idle_ms(cx), pending.deliveries]
             .map(|number| Answer::Integer(number.cast_signed()));
         Answer::Array(
             [id.into(), Answer::bulk(&pending.consumer)].into_iter().chain(numbers).collect(),
@@ -173,7 +174,7 @@ fn summarize(all: &[(Id, Pending)]) -> Answer {
     ])
 }
 
-/// `XCLAIM key group consumer min-idle id [id ...] [options]`.
+/// `XCLAIM key group consumer min-idle_ms id [id ...] [options]`.
 pub(in crate::protocol::command) fn xclaim(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
@@ -199,12 +200,12 @@ pub(in crate::protocol::command) fn xclaim(
             (b"force", _) => is_forced = true,
             (b"justid", _) => claim.is_just_id = true,
             (b"idle", true) => {
-                let idle = parse_integer_or(
+                let idle_ms = parse_integer_or(
                     request,
                     index - 1,
                     "ERR Invalid IDLE option argument for XCLAIM",
                 )?;
-                claim.delivered_at = clamp_to_now(now.cast_signed().saturating_sub(idle));
+                claim.delivered_at = clamp_to_now(now.cast_signed().saturating_sub(idle_ms));
             }
             (b"time", true) => {
                 claim.delivered_at = clamp_to_now(parse_integer_or(
@@ -214,7 +215,7 @@ pub(in crate::protocol::command) fn xclaim(
                 )?);
             }
             (b"retrycount", true) => {
-                claim.deliveries = parse_integer_or(
+                claim.delivery_count = parse_integer_or(
                     request,
                     index - 1,
                     "ERR Invalid RETRYCOUNT option argument for XCLAIM",
@@ -242,7 +243,9 @@ pub(in crate::protocol::command) fn xclaim(
             return None;
         };
         let pending = match stream.pending(cx, &claim.group, id) {
-            Some(pending) => Some(pending).filter(|pending| pending.idle(cx) >= claim.min_idle),
+            Some(pending) => {
+                Some(pending).filter(|pending| pending.idle_ms(cx) >= claim.min_idle_ms)
+            }
             // `FORCE` also claims an entry that is not pending.
             None => is_forced.then(|| Pending { deliveries: 1, ..Pending::default() }),
         };
@@ -251,19 +254,19 @@ pub(in crate::protocol::command) fn xclaim(
     Ok(Answer::collect_bounded(Answer::Array, claimed))
 }
 
-/// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`.
+/// `XAUTOCLAIM key group consumer min-idle_ms start [COUNT count] [JUSTID]`.
 pub(in crate::protocol::command) fn xautoclaim(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let min_idle =
+    let min_idle_ms =
         parse_integer_or(request, 4, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let start = Id::parse_start(&request.argument(5))?;
     let (mut count, mut is_just_id, mut index) = (DEFAULT_AUTOCLAIM_COUNT, false, 6);
     while index < request.len() {
         if request.is(index, "count") && index + 1 < request.len() {
             index += 1;
-            count = usize::try_from(request.at_least(1, index, "ERR COUNT must be > 0")?)
+            count = usize::try_from(request.integer_at_least(1, index, "ERR COUNT must be > 0")?)
                 .unwrap_or(usize::MAX);
         } else if request.is(index, "justid") {
             is_just_id = true;
@@ -273,20 +276,20 @@ pub(in crate::protocol::command) fn xautoclaim(
         index += 1;
     }
     let (stream, _) = open_with_group(cx, request)?;
-    let claim = Claim { is_just_id, ..Claim::new(cx, request, stream, min_idle)? };
-    let attempts = count.saturating_mul(ATTEMPTS_PER_CLAIM);
+    let claim = Claim { is_just_id, ..Claim::new(cx, request, stream, min_idle_ms)? };
+    let scanned_max = count.saturating_mul(SCANNED_PER_CLAIM);
     // List one more entry than may be examined, to get the cursor for the next call.
     let mut listed = stream
-        .pending_in(cx, &claim.group, (start, Id::MAX), attempts.saturating_add(1), |_| true)
+        .pending_in(cx, &claim.group, (start, Id::MAX), scanned_max.saturating_add(1), |_| true)
         .into_iter();
     let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
-    for (id, pending) in listed.by_ref().take(attempts) {
+    for (id, pending) in listed.by_ref().take(scanned_max) {
         match stream.entry(cx, id) {
             None => {
                 stream.acknowledge(cx, &claim.group, id);
                 deleted.push(id.into());
             }
-            Some(entry) if pending.idle(cx) >= claim.min_idle => {
+            Some(entry) if pending.idle_ms(cx) >= claim.min_idle_ms => {
                 claimed.push(claim.transfer(cx, id, &pending, entry))
             }
             Some(_) => {}

@@ -19,13 +19,13 @@ use crate::protocol::command::parse::{CommandError, CommandRequest};
 struct Options<'a> {
     /// The maximum number of entries per stream.
     count: usize,
-    block: Option<Duration>,
+    block_timeout: Option<Duration>,
     /// The group and the consumer of `XREADGROUP`.
-    reader: Option<(Argument<'a>, Argument<'a>)>,
+    group_and_consumer: Option<(Argument<'a>, Argument<'a>)>,
     /// `NOACK`: delivered entries do not become pending.
     needs_no_ack: bool,
     /// The index of the first key among the arguments, and the number of keys. One ID per key follows the keys.
-    streams: (usize, usize),
+    key_span: (usize, usize),
 }
 
 /// Where to read from in one stream.
@@ -36,12 +36,12 @@ enum Position {
     /// `>`: the entries that were never delivered to the group.
     Undelivered,
     /// The consumer's pending entries after this ID.
-    History(Id),
+    PendingAfter(Id),
 }
 
 impl<'a> Options<'a> {
     fn parse(request: &CommandRequest<'a>) -> Result<Self, CommandError> {
-        let is_group = request.is(0, "xreadgroup");
+        let is_xreadgroup = request.is(0, "xreadgroup");
         let (mut options, mut index) = (Self { count: usize::MAX, ..Self::default() }, 1);
         loop {
             // Match on the option and the number of arguments after it. Each arm yields how many arguments it has used.
@@ -52,7 +52,7 @@ impl<'a> Options<'a> {
                 (b"block", 1..) => {
                     let text = CommandError::Text("ERR timeout is not an integer or out of range");
                     let timeout = u64::try_from(integer(&request.argument(index + 1)).ok_or(text)?);
-                    options.block = Some(Duration::from_millis(
+                    options.block_timeout = Some(Duration::from_millis(
                         timeout.map_err(|_| CommandError::Text("ERR timeout is negative"))?,
                     ));
                     2
@@ -68,14 +68,14 @@ impl<'a> Options<'a> {
                     ));
                 }
                 (b"streams", remaining @ 1..) => {
-                    break options.streams = (index + 1, remaining / 2);
+                    break options.key_span = (index + 1, remaining / 2);
                 }
-                (b"group", 2..) if is_group => {
-                    options.reader =
+                (b"group", 2..) if is_xreadgroup => {
+                    options.group_and_consumer =
                         Some((request.argument(index + 1), request.argument(index + 2)));
                     3
                 }
-                (b"noack", _) if is_group => {
+                (b"noack", _) if is_xreadgroup => {
                     options.needs_no_ack = true;
                     1
                 }
@@ -92,8 +92,8 @@ impl<'a> Options<'a> {
                 _ => return Err(Refused::Syntax.into()),
             };
         }
-        match options.reader {
-            None if is_group => {
+        match options.group_and_consumer {
+            None if is_xreadgroup => {
                 return Err(CommandError::Text("ERR Missing GROUP option for XREADGROUP"));
             }
             Some((group, consumer)) => check_name_lengths(&group, &consumer)?,
@@ -110,15 +110,15 @@ impl<'a> Options<'a> {
         id: &[u8],
     ) -> Result<Position, CommandError> {
         let stream = Stream::open(cx, key)?;
-        if let Some((group, _)) = self.reader
+        if let Some((group, _)) = self.group_and_consumer
             && stream.and_then(|stream| stream.group(cx, &group)).is_none()
         {
             let text =
                 "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option";
             return Err(error_with(text, [key, &group]));
         }
-        let is_group = self.reader.is_some();
-        match (id, is_group) {
+        let is_xreadgroup = self.group_and_consumer.is_some();
+        match (id, is_xreadgroup) {
             (b"$", false) => Ok(Position::After(stream.map_or(Id::MIN, |stream| stream.meta.last))),
             (b">", true) => Ok(Position::Undelivered),
             (b"$", true) => Err(CommandError::Text(
@@ -129,7 +129,7 @@ impl<'a> Options<'a> {
             (b">", false) => Err(CommandError::Text(
                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
             )),
-            (id, true) => Id::parse(id).map(Position::History),
+            (id, true) => Id::parse(id).map(Position::PendingAfter),
             (id, false) => Id::parse(id).map(Position::After),
         }
     }
@@ -142,12 +142,12 @@ impl<'a> Options<'a> {
         position: Position,
     ) -> Result<Option<Vec<Answer>>, Refused> {
         // `XREAD` has no group. It reads only `Position::After`, which does not use these placeholders.
-        let (group, consumer) = self.reader.unwrap_or((Argument(b""), Argument(b"")));
-        let state = stream.group(cx, &group).unwrap_or_default();
+        let (group, consumer) = self.group_and_consumer.unwrap_or((Argument(b""), Argument(b"")));
+        let group_state = stream.group(cx, &group).unwrap_or_default();
         let after = match position {
             Position::After(id) => id,
-            Position::Undelivered => state.last_delivered,
-            Position::History(id) => {
+            Position::Undelivered => group_state.last_delivered,
+            Position::PendingAfter(id) => {
                 return Ok(Some(self.redeliver_pending(cx, stream, &group, &consumer, id)));
             }
         };
@@ -163,7 +163,7 @@ impl<'a> Options<'a> {
             stream.save_group(
                 cx,
                 &group,
-                ids.iter().fold(state, |state, id| progress.advance(state, *id)),
+                ids.iter().fold(group_state, |state, id| progress.advance(state, *id)),
             );
             let pending = Pending {
                 consumer: consumer.to_vec().into(),
@@ -196,12 +196,12 @@ impl<'a> Options<'a> {
             let Some(entry) = stream.entry(cx, id) else {
                 return Answer::Array(vec![id.into(), Answer::NilArray]);
             };
-            let again = Pending {
+            let redelivered = Pending {
                 delivered_at: cx.now().0,
                 deliveries: pending.deliveries.saturating_add(1),
                 ..pending
             };
-            stream.save_pending(cx, group, id, &again);
+            stream.save_pending(cx, group, id, &redelivered);
             entry
         };
         its_pending.into_iter().map(&mut redeliver).collect()
@@ -214,12 +214,12 @@ pub(in crate::protocol::command) fn xread(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let options = Options::parse(request)?;
-    let (first_key, key_count) = options.streams;
+    let (first_key_index, key_count) = options.key_span;
     let parse_position = |key_index: usize| {
         let (key, id) = (request.argument(key_index), request.argument(key_index + key_count));
         Ok((key_index, options.parse_position(cx, &key, &id)?))
     };
-    let positions = (first_key..first_key + key_count)
+    let positions = (first_key_index..first_key_index + key_count)
         .map(parse_position)
         .collect::<Result<Vec<_>, CommandError>>()?;
     let (mut found, mut bytes) = (Vec::new(), 0);
@@ -239,7 +239,7 @@ pub(in crate::protocol::command) fn xread(
         () if cx.context.is_resp3 => Answer::Map(found.into_iter().flatten().collect()),
         () => Answer::Array(found.into_iter().map(|pair| Answer::Array(pair.into())).collect()),
     };
-    let Some(timeout) = options.block else { return Ok(answer) };
+    let Some(timeout) = options.block_timeout else { return Ok(answer) };
     // `$` stands for the stream's last ID at the time of the first attempt. If a later attempt resolved it again, it
     // would skip the entries that were added meanwhile. So pass on each ID with the index of the argument that it
     // replaces.

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The script whose results `fingerprint` hashes. Each of its cases is a line that ends in ` --> ` and the expected
+/// The script whose results `self_test_hash` hashes. Each of its cases is a line that ends in ` --> ` and the expected
 /// text.
 const KNOWN: &str = include_str!("../known.lua");
 
@@ -30,7 +30,7 @@ fn known_answer_script_matches() {
 /// change. After a release, change the sandbox only at a new wire level.
 #[test]
 fn fingerprint_is_equal_on_all_platforms() {
-    assert_eq!(fingerprint(), 10_858_146_644_534_677_289);
+    assert_eq!(self_test_hash(), 10_858_146_644_534_677_289);
 }
 
 #[test]

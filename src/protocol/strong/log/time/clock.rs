@@ -24,12 +24,12 @@ use crate::protocol::wire::hard_state::HardState;
 
 /// From this difference on, a clock that is not where it was expected counts as having been set to another time. A
 /// smaller difference is put down to delayed messages.
-pub(crate) const STEP_MILLISECONDS_MIN: u64 = 1_000;
+pub(crate) const CLOCK_JUMP_MILLISECONDS_MIN: u64 = 1_000;
 
 /// Estimates a clock's time at `now`, given that it showed `wall` at the monotonic time `at`.
 pub(super) fn extrapolate((wall, at): (WallTime, Time), now: Time) -> WallTime {
-    let since = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
-    WallTime(wall.0.saturating_add(since))
+    let elapsed_millis = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
+    WallTime(wall.0.saturating_add(elapsed_millis))
 }
 
 /// The times that other members last reported, and when each report arrived.
@@ -69,7 +69,7 @@ impl Timekeeper {
     ) {
         self.clocks.record(state.now(), peer, wall);
         let has_clocks = wall.min(state.wall()) > WallTime(0);
-        if has_clocks && hard_state.votes() && hard_state.ledger.voter_of(peer).is_some() {
+        if has_clocks && hard_state.has_voter_id() && hard_state.ledger.voter_of(peer).is_some() {
             self.readings.check_reported_time(state, peer, wall);
         }
     }
@@ -95,7 +95,7 @@ impl Timekeeper {
     }
 
     /// The latest time that a majority of the voters' clocks is known to have reached.
-    fn voters_time(
+    fn time_reached_by_majority(
         &self,
         state: &Replicated,
         hard_state: &HardState,
@@ -111,11 +111,11 @@ impl Timekeeper {
         hard_state: &HardState,
         now: Time,
     ) -> Option<WallTime> {
-        let majority_time = self.voters_time(state, hard_state, now)?;
+        let majority_time = self.time_reached_by_majority(state, hard_state, now)?;
         // Ordinary entries never move the log's time back. If the clocks are well behind it, entries with their time
         // would leave it standing still, and no TTL would run out. So until a `Rewind` entry sets it back, advance the
         // log's own time by the monotonic clock instead.
-        let behind_threshold = hard_state.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
+        let behind_threshold = hard_state.ledger.wall.0.saturating_sub(CLOCK_JUMP_MILLISECONDS_MIN);
         let are_clocks_behind = majority_time.0 < behind_threshold;
         Some(self.log_time.extrapolated(now).filter(|_| are_clocks_behind).unwrap_or(majority_time))
     }
@@ -127,7 +127,7 @@ impl Log {
         self.time.clocks.estimate(now, node)
     }
 
-    /// Checks whether this node's clock and those of a majority of the voters are more than `STEP_MILLISECONDS_MIN`
+    /// Checks whether this node's clock and those of a majority of the voters are more than `CLOCK_JUMP_MILLISECONDS_MIN`
     /// behind the log's time. If so, returns the latest time among this node's clock and the slowest majority's.
     pub(crate) fn clocks_behind_log(
         &self,
@@ -136,15 +136,16 @@ impl Log {
         now: Time,
     ) -> Option<WallTime> {
         let behind_threshold =
-            WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
-        let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < behind_threshold)?;
+            WallTime(self.wall(hard_state)?.0.saturating_sub(CLOCK_JUMP_MILLISECONDS_MIN));
+        let own_wall = Some(state.wall())
+            .filter(|own_wall| WallTime(0) < *own_wall && *own_wall < behind_threshold)?;
         // The latest clock of the slowest majority: with three voters, the second slowest.
         let majority_time = self
             .time
             .voters_clocks(state, hard_state, now)
             .into_iter()
             .nth_back(hard_state.ledger.majority() - 1)?;
-        (majority_time < behind_threshold).then_some(majority_time.max(own))
+        (majority_time < behind_threshold).then_some(majority_time.max(own_wall))
     }
 
     /// Handles a jump of this node's clock. Even if the log is idle, this node must report its new time to the voters
@@ -152,7 +153,7 @@ impl Log {
     pub(crate) fn on_clock_set(&mut self, now: Time) {
         // The time travels in progress reports, which the poll sends when the progress has changed. Force one by
         // pretending that the last report had an impossible slot count.
-        self.progress.last_sent = (u64::MAX, None);
+        self.progress.last_report = (u64::MAX, None);
         if self.group().is_some() {
             self.time.readings.schedule_recheck(now);
         }

@@ -41,7 +41,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// If a majority has replied but its clocks disagree, a write waits this long for the readings of the remaining voters.
 /// Slow links extend the wait.
-const STRAGGLER_TIME: Duration = Duration::from_millis(250);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How far the start may lie ahead of the log's time. With one of three voters down, the start can be the later of only
 /// two clocks. Without this limit, a clock that is years ahead would then keep keys for years.
@@ -52,21 +52,22 @@ const LEAD_MILLISECONDS_MAX: u64 = 60_000;
 pub(crate) struct MajorityTime {
     /// The earliest time that the clocks of a majority do not exceed. Voters without a reading count with their
     /// estimates.
-    wall: WallTime,
+    with_estimates: WallTime,
     /// The same without the estimates. It is never before `wall`.
     without_estimates: WallTime,
     /// The time of the slowest clock, including the estimates.
-    earliest: WallTime,
-    /// Whether a linked voter has no usable reading yet, and `STRAGGLER_TIME` has not passed. If that voter's clock is
+    slowest_clock: WallTime,
+    /// Whether a linked voter has no usable reading yet, and `STRAGGLER_TIMEOUT` has not passed. If that voter's clock is
     /// among the slower ones, its reading will lower `wall`.
-    pub(crate) expects_more: bool,
+    pub(crate) expects_more_readings: bool,
 }
 
 impl MajorityTime {
     /// Whether `start`, which this voter chose `age` ago, was not too early. The majority's time may have advanced by
     /// `age` since then, plus the allowed skew. If it is further ahead, the TTL would end early.
     pub(crate) fn confirms(&self, start: WallTime, age: Duration) -> bool {
-        self.wall.0.saturating_sub(start.0) <= age.as_millis() as u64 + SKEW_MILLISECONDS_MAX
+        self.with_estimates.0.saturating_sub(start.0)
+            <= age.as_millis() as u64 + SKEW_MILLISECONDS_MAX
     }
 
     /// Like [`Self::confirms`], for a request that was sent again after another voter had already chosen its `start`.
@@ -77,8 +78,9 @@ impl MajorityTime {
     /// allowance for skew would hide. So this check has no such allowance. Instead, if the clocks agree within the
     /// skew, it compares `start` with the slowest of them, and so tolerates only the difference that they really show.
     pub(crate) fn confirms_repeat(&self, start: WallTime, age: Duration) -> bool {
-        let clocks_agree = self.wall.0.saturating_sub(self.earliest.0) <= SKEW_MILLISECONDS_MAX;
-        let now = if clocks_agree { self.earliest } else { self.wall };
+        let clocks_agree =
+            self.with_estimates.0.saturating_sub(self.slowest_clock.0) <= SKEW_MILLISECONDS_MAX;
+        let now = if clocks_agree { self.slowest_clock } else { self.with_estimates };
         now.0.saturating_sub(start.0) <= age.as_micros().div_ceil(1_000) as u64
     }
 }
@@ -101,9 +103,9 @@ impl Timekeeper {
         // the time by more than the skew, drift is not the cause: a fast clock had set the time, and the estimates
         // complete a majority without it.
         let do_estimates_exclude_fast_clock =
-            majority.without_estimates.0 - majority.wall.0 > SKEW_MILLISECONDS_MAX;
+            majority.without_estimates.0 - majority.with_estimates.0 > SKEW_MILLISECONDS_MAX;
         let start = if do_estimates_exclude_fast_clock {
-            majority.wall
+            majority.with_estimates
         } else {
             majority.without_estimates
         };
@@ -122,7 +124,7 @@ impl Timekeeper {
     /// Returns the majority's time against which an entry's TTL start is checked, or `None` if too few readings are
     /// usable. `proposed_at` and `applied_at` say when this voter proposed and applied the entry. Only readings that
     /// were requested since the proposal are used, with their lower bounds.
-    pub(crate) fn majority_time_after(
+    pub(crate) fn majority_time_for_check(
         &self,
         state: &Replicated,
         peers: &Peers,
@@ -137,12 +139,13 @@ impl Timekeeper {
             // paused, and the reading cannot tell which. This node then needs a second reading, which it requests after
             // it has applied the entry.
             let is_usable = reading.requested_at >= applied_at
-                || reading.requested_at >= proposed_at && reading.keeps_offset(round_trip + delay);
+                || reading.requested_at >= proposed_at
+                    && reading.matches_known_offset(round_trip + delay);
             is_usable.then(|| reading.lower_bound(now))
         };
         let majority = self.majority_time(state, peers, hard_state, applied_at, bound)?;
-        let limit = self.latest_allowed_start(state, hard_state).unwrap_or(majority.wall);
-        Some(MajorityTime { wall: majority.wall.min(limit), ..majority })
+        let limit = self.latest_allowed_start(state, hard_state).unwrap_or(majority.with_estimates);
+        Some(MajorityTime { with_estimates: majority.with_estimates.min(limit), ..majority })
     }
 
     /// The log's present time plus `LEAD_MILLISECONDS_MAX`.
@@ -152,23 +155,23 @@ impl Timekeeper {
         Some(WallTime(log_time.0.saturating_add(LEAD_MILLISECONDS_MAX)))
     }
 
-    /// Computes the majority's time from this node's clock and from the readings for which `bound` returns a time.
-    /// Returns `None` if those clocks are fewer than a majority; estimates do not count towards that. `since` is when
+    /// Computes the majority's time from this node's clock and from the readings for which `clock_bound` returns a time.
+    /// Returns `None` if those clocks are fewer than a majority; estimates do not count towards that. `waiting_since` is when
     /// the caller began to wait for the readings.
     fn majority_time(
         &self,
         state: &Replicated,
         peers: &Peers,
         hard_state: &HardState,
-        since: Time,
-        bound: impl Fn(NodeId, &Reading) -> Option<WallTime>,
+        waiting_since: Time,
+        clock_bound: impl Fn(NodeId, &Reading) -> Option<WallTime>,
     ) -> Option<MajorityTime> {
         let (now, own_wall, ledger) = (state.now(), state.wall(), &hard_state.ledger);
         let clock_of = |node: NodeId| {
             if node == state.config().node {
                 Some(own_wall)
             } else {
-                bound(node, self.readings.of(node)?)
+                clock_bound(node, self.readings.of(node)?)
             }
         };
         let [mut clocks, mut estimates]: [SmallVec<[WallTime; VOTERS_MAX]>; 2] = Default::default();
@@ -180,34 +183,41 @@ impl Timekeeper {
         }
         // `clocks` includes this node's, and `linked_voters` does not.
         let is_reading_missing = clocks.len() <= linked_voters(peers, hard_state).count();
-        let expects_more =
-            is_reading_missing && now.since(since) < STRAGGLER_TIME + peers.slack.times(1, now);
+        let expects_more_readings = is_reading_missing
+            && now.since(waiting_since) < STRAGGLER_TIMEOUT + peers.slack.times(1, now);
         clocks.sort_unstable();
         let without_estimates = *clocks.get(ledger.majority() - 1)?;
         clocks.append(&mut estimates);
         clocks.sort_unstable();
-        let (earliest, wall) = (*clocks.first()?, *clocks.get(ledger.majority() - 1)?);
-        Some(MajorityTime { wall, without_estimates, earliest, expects_more })
+        let (slowest_clock, with_estimates) =
+            (*clocks.first()?, *clocks.get(ledger.majority() - 1)?);
+        Some(MajorityTime {
+            with_estimates,
+            without_estimates,
+            slowest_clock,
+            expects_more_readings,
+        })
     }
 }
 
 impl Log {
-    /// Requests readings if that is due, and returns whether there are enough for [`Timekeeper::ttl_start`]. `since` is
+    /// Requests readings if that is due, and returns whether there are enough for [`Timekeeper::ttl_start`]. `waiting_since` is
     /// when the caller began to wait for them.
     pub(crate) fn read_clocks(
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
         hard_state: &HardState,
-        since: Time,
+        waiting_since: Time,
         output: &mut Output,
     ) -> bool {
         let upper_bound = |_, reading: &Reading| reading.upper_bound(state, peers);
-        let time = self.time.majority_time(state, peers, hard_state, since, upper_bound);
+        let time = self.time.majority_time(state, peers, hard_state, waiting_since, upper_bound);
         // If the clocks disagree, one of them may be fast. Wait for the remaining voters, so that a majority can form
         // without that clock.
         let has_enough_readings = time.is_some_and(|time| {
-            !time.expects_more || time.wall.0 - time.earliest.0 <= SKEW_MILLISECONDS_MAX
+            !time.expects_more_readings
+                || time.with_estimates.0 - time.slowest_clock.0 <= SKEW_MILLISECONDS_MAX
         });
         let interval = if has_enough_readings { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         self.request_readings(state, peers, hard_state, interval, output);
@@ -225,7 +235,7 @@ impl Log {
         applied_at: Time,
         output: &mut Output,
     ) {
-        let has_requested = self.time.readings.requested_at >= Some(applied_at);
+        let has_requested = self.time.readings.all_requested_at >= Some(applied_at);
         let interval = if has_requested { RETRY_INTERVAL } else { Duration::ZERO };
         self.request_readings(state, peers, hard_state, interval, output);
     }

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::Timekeeper;
-use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
+use super::clock::{CLOCK_JUMP_MILLISECONDS_MIN, extrapolate};
 use crate::msgpack;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
@@ -71,14 +71,14 @@ pub(super) struct Reading {
     pub(super) requested_at: Time,
     requester_wall: WallTime,
     /// The voter's wall clock.
-    wall: WallTime,
+    voter_wall: WallTime,
     /// The time from the request to the reply, without any time for which the voter delayed the reply.
     round_trip: Duration,
     /// The voter's known offset in milliseconds. It starts at 0, and is carried over from reading to reading until one
     /// contradicts it by more than the allowed skew.
-    offset: i64,
+    known_offset: i64,
     /// False once the link to the voter has ended, or a later reading has shown that any voter's offset has changed.
-    is_current: bool,
+    is_trusted: bool,
 }
 
 /// This voter's readings of the other voters' clocks, and the probes that it has yet to send.
@@ -88,7 +88,7 @@ pub(super) struct Readings {
     /// When a reading last showed that a voter's offset had changed. Earlier readings give no estimate.
     offset_changed_at: Option<Time>,
     /// When all voters were last asked.
-    pub(super) requested_at: Option<Time>,
+    pub(super) all_requested_at: Option<Time>,
     /// If set, every linked voter must be asked for a reading from this time or later, even if no command needs one.
     recheck_since: Option<Time>,
     /// The voters for which a request waits to be piggybacked on a consensus message.
@@ -102,9 +102,9 @@ impl ClockProbe {
         msgpack::decode(bytes.strip_prefix(PROBE_PREFIX)?).ok()
     }
 
-    fn request(by: u64, state: &Replicated, held: Option<Duration>) -> Self {
+    fn request(by: u64, state: &Replicated, reply_delay: Option<Duration>) -> Self {
         let (requested_at, requester_wall) = (state.now().since(Time::START), state.wall());
-        Self { by, requested_at, requester_wall, reading: None, held }
+        Self { by, requested_at, requester_wall, reading: None, held: reply_delay }
     }
 }
 
@@ -119,21 +119,23 @@ impl Reading {
             now.since(self.requested_at) <= READING_LIFETIME + peers.slack.times(1, now);
         let is_own_clock_steady =
             own_wall.0.abs_diff(extrapolated(self.requester_wall).0) <= SKEW_MILLISECONDS_MAX;
-        let is_valid = self.is_current && is_recent && is_own_clock_steady;
-        is_valid
-            .then(|| if self.agrees_with_own_clock() { own_wall } else { extrapolated(self.wall) })
+        let is_valid = self.is_trusted && is_recent && is_own_clock_steady;
+        is_valid.then(|| {
+            if self.agrees_with_own_clock() { own_wall } else { extrapolated(self.voter_wall) }
+        })
     }
 
     /// Returns the earliest time that the voter's clock can show now.
     pub(super) fn lower_bound(&self, now: Time) -> WallTime {
-        extrapolate((self.wall, self.requested_at + self.round_trip), now)
+        extrapolate((self.voter_wall, self.requested_at + self.round_trip), now)
     }
 
-    /// Whether this reading shows the voter's known offset. It may exceed that offset by the allowed skew plus `delay`,
+    /// Whether this reading shows the voter's known offset. It may exceed that offset by the allowed skew plus `expected_transit`,
     /// the time that the request is expected to have spent in the network.
-    pub(super) fn keeps_offset(&self, delay: Duration) -> bool {
-        let growth = milliseconds_ahead(self.wall, self.requester_wall).saturating_sub(self.offset);
-        growth <= SKEW_MILLISECONDS_MAX as i64 + delay.as_millis() as i64
+    pub(super) fn matches_known_offset(&self, expected_transit: Duration) -> bool {
+        let offset_increase = milliseconds_ahead(self.voter_wall, self.requester_wall)
+            .saturating_sub(self.known_offset);
+        offset_increase <= SKEW_MILLISECONDS_MAX as i64 + expected_transit.as_millis() as i64
     }
 
     /// Whether the voter's clock and this node's are equal, as far as this reading can tell. This node then uses its
@@ -142,7 +144,7 @@ impl Reading {
     fn agrees_with_own_clock(&self) -> bool {
         // Wall times are whole milliseconds, so rounding can add 1 ms at each clock.
         let resolution = (self.round_trip.as_millis() as u64 + 2).min(SKEW_MILLISECONDS_MAX);
-        self.wall.0.abs_diff(self.requester_wall.0) <= resolution
+        self.voter_wall.0.abs_diff(self.requester_wall.0) <= resolution
     }
 }
 
@@ -155,7 +157,7 @@ impl Readings {
     /// voter has kept the offset of its last reading. Returns `None` if any offset has changed since that reading.
     pub(super) fn estimate(&self, node: NodeId, own_wall: WallTime) -> Option<WallTime> {
         let reading = self.of(node).filter(|it| Some(it.requested_at) >= self.offset_changed_at)?;
-        let offset = milliseconds_ahead(reading.wall, reading.requester_wall);
+        let offset = milliseconds_ahead(reading.voter_wall, reading.requester_wall);
         Some(if reading.agrees_with_own_clock() {
             own_wall
         } else {
@@ -163,14 +165,20 @@ impl Readings {
         })
     }
 
-    /// Checks whether `wall`, a time that a voter has reported without a request, fits that voter's known offset. A
+    /// Checks whether `reported_wall`, a time that a voter has reported without a request, fits that voter's known offset. A
     /// mismatch does not prove that a clock was set, because the message may have been delayed. So it only schedules
     /// new readings. They are also scheduled if this voter has not been read since an offset last changed.
-    pub(super) fn check_reported_time(&mut self, state: &Replicated, node: NodeId, wall: WallTime) {
+    pub(super) fn check_reported_time(
+        &mut self,
+        state: &Replicated,
+        node: NodeId,
+        reported_wall: WallTime,
+    ) {
         let reading = self.of(node);
-        let (offset, delay) = reading.map(|it| (it.offset, it.round_trip)).unwrap_or_default();
-        let has_other_offset = milliseconds_ahead(wall, state.wall()).abs_diff(offset)
-            > STEP_MILLISECONDS_MIN + delay.as_millis() as u64;
+        let (offset, delay) =
+            reading.map(|it| (it.known_offset, it.round_trip)).unwrap_or_default();
+        let has_other_offset = milliseconds_ahead(reported_wall, state.wall()).abs_diff(offset)
+            > CLOCK_JUMP_MILLISECONDS_MIN + delay.as_millis() as u64;
         let is_outdated = reading.map(|it| it.requested_at) < self.offset_changed_at;
         if has_other_offset || is_outdated {
             self.schedule_recheck(state.now());
@@ -211,12 +219,12 @@ impl Readings {
         if previous.is_some_and(|previous| previous.requested_at > reading.requested_at) {
             return;
         }
-        let known_offset = previous.map_or(0, |previous| previous.offset);
+        let known_offset = previous.map_or(0, |previous| previous.known_offset);
         // The voter read its clock at some point of the round trip, so the reading allows a range of offsets.
-        let offset_max = milliseconds_ahead(reading.wall, reading.requester_wall);
+        let offset_max = milliseconds_ahead(reading.voter_wall, reading.requester_wall);
         let offset_min = offset_max.saturating_sub(reading.round_trip.as_millis() as i64);
         let nearest_offset = known_offset.clamp(offset_min, offset_max);
-        reading.offset = known_offset;
+        reading.known_offset = known_offset;
         if nearest_offset.abs_diff(known_offset) > SKEW_MILLISECONDS_MAX {
             // The offset has changed. Perhaps the voter's clock is fine, and this node's machine was paused with all
             // its clocks. Extrapolating any earlier reading would then give too low a time, so invalidate them all.
@@ -224,8 +232,8 @@ impl Readings {
                 .by_voter
                 .values_mut()
                 .filter(|other| other.requested_at < reading.requested_at);
-            earlier.for_each(|other| other.is_current = false);
-            reading.offset = nearest_offset;
+            earlier.for_each(|other| other.is_trusted = false);
+            reading.known_offset = nearest_offset;
             (self.offset_changed_at, self.recheck_since) = (Some(now), Some(now));
         }
         self.by_voter.insert(node, reading);
@@ -238,7 +246,7 @@ impl Timekeeper {
     /// nodes that are no longer voters.
     pub(crate) fn invalidate_reading(&mut self, hard_state: &HardState, peer: NodeId) {
         let Readings { by_voter, waiting_requests, waiting_replies, .. } = &mut self.readings;
-        by_voter.entry(peer).and_modify(|it| it.is_current = false);
+        by_voter.entry(peer).and_modify(|it| it.is_trusted = false);
         by_voter.retain(|node, _| hard_state.ledger.voter_of(*node).is_some());
         waiting_requests.remove(&peer);
         waiting_replies.remove(&peer);
@@ -255,8 +263,8 @@ impl Log {
         interval: Duration,
         output: &mut Output,
     ) {
-        if self.time.readings.requested_at.is_none_or(|at| state.now().since(at) >= interval) {
-            self.time.readings.requested_at = Some(state.now());
+        if self.time.readings.all_requested_at.is_none_or(|at| state.now().since(at) >= interval) {
+            self.time.readings.all_requested_at = Some(state.now());
             for node in linked_voters(peers, hard_state) {
                 self.request_reading(state, hard_state, node, output);
             }
@@ -309,7 +317,7 @@ impl Log {
         let has_new_reading =
             |node| self.time.readings.of(node).is_some_and(|it| it.requested_at >= since);
         if !hard_state.is_strong_mode()
-            || !hard_state.votes()
+            || !hard_state.has_voter_id()
             || state.level().get() < LEVEL_28
             || state.now().since(since) > READING_LIFETIME
             || linked_voters(peers, hard_state).all(has_new_reading)
@@ -332,7 +340,7 @@ impl Log {
         output: &mut Output,
     ) {
         let now = state.now();
-        let Some(wall) = probe.reading else {
+        let Some(voter_wall) = probe.reading else {
             let reply = ClockProbe { reading: Some(state.wall()), ..probe };
             return match probe.held {
                 Some(_) => _ = self.time.readings.waiting_replies.insert(peer, (reply, now)),
@@ -345,15 +353,15 @@ impl Log {
         let elapsed = now.since(Time::START).checked_sub(probe.requested_at);
         if let Some(elapsed) = elapsed
             && Some(probe.by) == self.incarnation()
-            && wall > WallTime(0)
+            && voter_wall > WallTime(0)
         {
             let reading = Reading {
                 requested_at: Time::START + probe.requested_at,
                 requester_wall: probe.requester_wall,
-                wall,
+                voter_wall,
                 round_trip: elapsed.saturating_sub(probe.held.unwrap_or_default()),
-                offset: 0,
-                is_current: true,
+                known_offset: 0,
+                is_trusted: true,
             };
             self.time.clocks.record(now, peer, reading.lower_bound(now));
             self.time.readings.insert(now, peer, reading);

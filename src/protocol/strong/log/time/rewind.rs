@@ -18,7 +18,7 @@
 use std::time::Duration;
 
 use super::Timekeeper;
-use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
+use super::clock::{CLOCK_JUMP_MILLISECONDS_MIN, extrapolate};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Content, Field, Seen};
@@ -27,7 +27,7 @@ use crate::protocol::model::role;
 use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
-use crate::protocol::store::index::Slot;
+use crate::protocol::store::index::KeyId;
 use crate::protocol::strong::log::Log;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Entry, Rewind};
@@ -50,8 +50,8 @@ pub(super) struct LogTime {
     anchor: Option<(WallTime, Time)>,
     /// The log's Lamport counter when its time last jumped forward, or was first seen. A rewind moves the deadlines
     /// that were written after it.
-    counter_at_jump: Lamport,
-    /// When `counter_at_jump` was set. A proposed rewind resets it to `None`, so that a retry waits only for
+    lamport_at_jump: Lamport,
+    /// When `lamport_at_jump` was set. A proposed rewind resets it to `None`, so that a retry waits only for
     /// `CONFIRMATION_MIN`.
     jumped_at: Option<Time>,
     /// Since when the log's time has been ahead of the clocks, or when a rewind was last proposed. `None` if it is not
@@ -83,19 +83,20 @@ impl Timekeeper {
             return;
         }
         ledger.wall = ledger.wall.max(wall);
-        let is_no_jump =
-            |expected: WallTime| ledger.wall.0.saturating_sub(expected.0) <= STEP_MILLISECONDS_MIN;
-        let jumped = !time.extrapolated(now).is_some_and(is_no_jump);
+        let is_no_jump = |expected: WallTime| {
+            ledger.wall.0.saturating_sub(expected.0) <= CLOCK_JUMP_MILLISECONDS_MIN
+        };
+        let has_jumped = !time.extrapolated(now).is_some_and(is_no_jump);
         // The log has used one Lamport counter for each of the `count` cells that it has written in this strong epoch.
-        if jumped && let Some(strong_epoch) = &ledger.opened {
+        if has_jumped && let Some(strong_epoch) = &ledger.opened {
             time.jumped_at = Some(now);
-            time.counter_at_jump =
+            time.lamport_at_jump =
                 Lamport(strong_epoch.lamport.0.saturating_add(strong_epoch.count));
         }
         // While the log is ahead of the clocks, proposers compute each entry's time from `anchor`. That time is already
         // one commit latency old when the entry is applied. If `anchor` moved to it, the log's time would fall behind
         // by that latency with every entry. So keep the old `anchor` then, unless the time has jumped.
-        if jumped || !time.is_ahead() {
+        if has_jumped || !time.is_ahead() {
             time.anchor = Some((ledger.wall, now));
         }
     }
@@ -130,10 +131,10 @@ impl Log {
             return Some(to);
         };
         let old_time_kept_for = time.jumped_at.map_or(Duration::ZERO, |at| ahead_since.since(at));
-        let confirmation = old_time_kept_for.clamp(CONFIRMATION_MIN, CONFIRMATION_MAX);
-        if now.since(ahead_since) >= confirmation && roster.purgeable_until(state) <= to {
+        let confirmation_time = old_time_kept_for.clamp(CONFIRMATION_MIN, CONFIRMATION_MAX);
+        if now.since(ahead_since) >= confirmation_time && roster.purgeable_until(state) <= to {
             let ledger = &hard_state.ledger;
-            let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.counter_at_jump);
+            let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.lamport_at_jump);
             self.time.log_time.ahead_since = Some(now);
             self.time.log_time.jumped_at = None;
             self.propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
@@ -158,42 +159,43 @@ impl Log {
         }
         // The log's time may have advanced since the proposal, so set it back by the difference, and not to
         // `rewind.to`.
-        let step_milliseconds = rewind.from.0.saturating_sub(rewind.to.0);
+        let rewind_milliseconds = rewind.from.0.saturating_sub(rewind.to.0);
         let old_time = ledger.wall.max(rewind.from);
-        let new_time = WallTime(old_time.0 - step_milliseconds);
+        let new_time = WallTime(old_time.0 - rewind_milliseconds);
         (ledger.wall, ledger.rewinds) = (new_time, ledger.rewinds.wrapping_add(1));
         self.mark_hard_state_changed();
         self.time.reset_log_time();
         // The other voters' clock reports may still show the old time.
         self.time.clocks.cap(now, new_time);
         // Returns the cell to write for one key with a deadline, if any. It deletes a key that had expired or that a
-        // flush hides, and moves back a deadline that was computed from the wrong time. A `Slot` is a key's number in
+        // flush hides, and moves back a deadline that was computed from the wrong time. A `KeyId` is a key's number in
         // the store.
-        let cell_for_deadline = |(deadline, slot): (u64, Slot)| {
-            let key = state.store().key_at(slot)?;
+        let cell_for_deadline = |(deadline, key_id): (u64, KeyId)| {
+            let key = state.store().key_by_id(key_id)?;
             let stamp = state.store().deadline_stamp(&key)?;
-            let (field, content) = if deadline <= old_time.0 || state.store().is_flushed(&key) {
-                (Field::whole_key(), Content::Tombstone)
-            } else if (stamp.epoch, stamp.lamport) > (rewind.epoch, rewind.since) {
-                (
-                    role::deadline_field(),
-                    Content::from(&role::deadline_value(deadline - step_milliseconds)[..]),
-                )
-            } else {
-                return None;
-            };
+            let (field, content) =
+                if deadline <= old_time.0 || state.store().is_hidden_by_flush(&key) {
+                    (Field::whole_key(), Content::Tombstone)
+                } else if (stamp.epoch, stamp.lamport) > (rewind.epoch, rewind.since) {
+                    (
+                        role::deadline_field(),
+                        Content::from(&role::deadline_value(deadline - rewind_milliseconds)[..]),
+                    )
+                } else {
+                    return None;
+                };
             Some(CellWrite { key, field, content, seen: Seen::default() })
         };
         let later_deadlines = state
             .store()
-            .expiring_from((new_time.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
+            .expiring_from((new_time.0.saturating_add(1), KeyId(0)), WallTime(u64::MAX));
         let mut cells: Vec<_> = later_deadlines.filter_map(cell_for_deadline).collect();
         // The store's order differs between voters, so sort the cells to give each the same dot everywhere.
         cells.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         let notice = Notice::Warning(format!(
             "the clocks of most voters were set back by {:.1} s: the replicated log follows them, \
              and keys that had expired stay deleted",
-            Duration::from_millis(step_milliseconds).as_secs_f64()
+            Duration::from_millis(rewind_milliseconds).as_secs_f64()
         ));
         Some((cells, notice))
     }
